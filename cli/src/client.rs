@@ -14,6 +14,7 @@ use proto::admin::content_client::ContentClient;
 use proto::admin::events_client::EventsClient;
 use proto::admin::gc_client::GcClient;
 use proto::admin::heal_client::HealClient;
+use proto::admin::images_client::ImagesClient;
 use proto::admin::placement_client::PlacementClient;
 use proto::admin::remotes_client::RemotesClient;
 use proto::admin::snapshot_client::SnapshotClient;
@@ -186,6 +187,13 @@ pub(crate) async fn content(
     endpoints: &Endpoints,
 ) -> Result<ContentClient<Connection>, CommandError> {
     endpoints.connection().await.map(ContentClient::new)
+}
+
+/// READMEs, comparisons of images and the summary of findings.
+pub(crate) async fn images(
+    endpoints: &Endpoints,
+) -> Result<ImagesClient<Connection>, CommandError> {
+    endpoints.connection().await.map(ImagesClient::new)
 }
 
 /// The event feed and webhooks.

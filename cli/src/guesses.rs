@@ -24,7 +24,20 @@ const GUESSES: &[(&str, &[&str], &str)] = &[
     ("", &["log", "logs"], "`clusterctl audit list` shows changes, and `clusterctl requests` shows refused and failed requests"),
     ("", &["passwd", "password"], "change your own password on the page /ui/account; to change another user's password, an operator can run `clusterctl user passwd NAME`"),
     ("", &["access", "permissions", "who"], ACCESS),
-    ("", &["cve", "vulnerabilities"], "run `clusterctl scan show IMAGE`, or `clusterctl scan find CVE-ID`"),
+    ("", &["cve", "vulnerabilities"], "run `clusterctl scan summary`, `clusterctl scan show IMAGE` or `clusterctl scan find CVE-ID`"),
+    ("", &["top", "busiest", "traffic"], "`clusterctl requests --by account` lists the busiest accounts of the last five minutes"),
+    ("", &["ratelimit", "rate-limit", "throttle"],
+     "`clusterctl requests --by account` lists the busiest accounts. `clusterctl config set auth.requests_per_second=N` limits each account to the same rate, and `clusterctl robot disable` stops one robot"),
+    ("", &["stats", "statistics", "pulls"], PULLS),
+    ("repo", &["stats", "statistics", "pulls", "pullers", "history"], PULLS),
+    ("tag", &["pulls", "pullers"], PULLS),
+    ("manifest", &["pulls", "pullers"], PULLS),
+    ("", &["readme", "values"], "run `clusterctl repo readme REPOSITORY`, or `clusterctl repo readme CHART:VERSION --values`"),
+    ("", &["compare"], COMPARE),
+    ("tag", &["compare"], COMPARE),
+    ("manifest", &["diff", "compare"], COMPARE),
+    ("repo", &["restore", "undelete", "undo", "recover"],
+     "to bring back a deleted repository, run `clusterctl release rewind REPOSITORY --to TIME`, with a time before it was deleted"),
     ("repo", &["rename", "move", "mv", "copy"], RENAME),
     ("repo", &["search", "find"], SEARCH),
     ("repo", &["add", "create"], "a repository is created by the first push to it"),
@@ -42,7 +55,7 @@ const GUESSES: &[(&str, &[&str], &str)] = &[
     ("manifest", &["show", "inspect"], INSPECT),
     ("manifest", &["referrers", "attachments"], INSPECT),
     ("release", &["promote"], PROMOTE),
-    ("audit", &["export", "download"], "run `clusterctl audit list --output json --since TIME --limit COUNT`"),
+    ("audit", &["export", "download"], "run `clusterctl audit list --output json --since TIME --limit COUNT`, or export CSV on the page /ui/audit"),
     ("member", &["undrain", "uncordon", "resume"], "run `clusterctl member drain NODE --undo`"),
     ("member", &["cordon", "maintenance", "stop", "restart"], "a restart needs no drain: run `clusterctl health --wait 10m`, and then restart the node"),
     ("signature", &["require", "enforce"], "run `clusterctl signature set PATTERN --key FILE --require`"),
@@ -55,8 +68,9 @@ const GUESSES: &[(&str, &[&str], &str)] = &[
 const GUESSED_OPTIONS: &[(&str, &[&str], &str)] = &[
     ("audit list", &["--digest", "--image", "--repo", "--repos", "--repository", "--tag"], "use --target, which takes a repository, an image or a digest"),
     ("audit list", &["--user", "--by", "--actor", "--who"], "use --principal"),
-    ("diff", &[""], "`diff` compares the files given with -f to the cluster's settings; to compare images, compare the output of `skopeo inspect` for each, or open their pages in the web UI"),
-    ("find", &["--label", "--annotation", "--commit"], "labels cannot be searched; an image's page in the web UI shows them"),
+    ("diff", &[""], "`diff` compares the files given with -f to the cluster's settings; to compare images, run `clusterctl tag diff FIRST SECOND`"),
+    ("find", &["--label", "--annotation", "--commit", "--revision"], "`clusterctl find COMMIT` finds the images of a source commit; other labels cannot be searched"),
+    ("repo describe", &["--readme", "--file", "-f"], "run `clusterctl repo readme REPOSITORY --file FILE`"),
     ("gc run", &["--dry-run"], "run `clusterctl gc dry-run`"),
     ("manifest list", &["--blocked"], "run `clusterctl manifest list-blocked`"),
     ("quota set", &["--warn", "--warn-at", "--threshold"], "a quota always warns at 90%; for another threshold, alert on the metric argosy_quota_used_bytes"),
@@ -71,6 +85,8 @@ const GUESSED_OPTIONS: &[(&str, &[&str], &str)] = &[
 const ACCESS: &str = "to see who has access, run `clusterctl grant list REPOSITORY`";
 const BLOCK: &str =
     "run `clusterctl manifest block IMAGE --reason TEXT`, or `clusterctl manifest unblock IMAGE`";
+const COMPARE: &str = "to compare two images, run `clusterctl tag diff FIRST SECOND`";
+const PULLS: &str = "`clusterctl repo activity REPOSITORY` shows the pulls of each day, and `clusterctl explain IMAGE` shows who last pulled an image";
 const INSPECT: &str = "`clusterctl explain REPOSITORY:TAG` shows an image's state, and the image's page in the \
     web UI shows its labels, layers, signatures and other attachments";
 const LOCK: &str =

@@ -187,7 +187,7 @@ enum Command {
     /// Inspect, run, pause and resume garbage collection.
     #[command(subcommand)]
     Gc(gc::Command),
-    /// Search all repositories by name, tag or digest.
+    /// Search all repositories by name, tag, digest or source commit.
     Find(commands::find::Arguments),
     /// List, inspect and delete repositories.
     #[command(subcommand)]

@@ -159,6 +159,41 @@ pub(crate) fn size(bytes: u64) -> String {
     }
 }
 
+/// Returns the text, or a dash for an empty cell.
+pub(crate) fn or_dash(text: &str) -> String {
+    if text.is_empty() { "-" } else { text }.to_owned()
+}
+
+/// Formats a change of size with its sign.
+pub(crate) fn growth(bytes: Option<i64>) -> String {
+    match bytes {
+        None => "-".to_owned(),
+        Some(0) => "0".to_owned(),
+        Some(bytes) => format!(
+            "{}{}",
+            if bytes < 0 { '-' } else { '+' },
+            size(bytes.unsigned_abs())
+        ),
+    }
+}
+
+/// Returns a bar whose length is in proportion to `value`. It is empty only for the value 0.
+pub(crate) fn bar(value: u64, largest: u64) -> String {
+    const LONGEST: u128 = 20;
+    let length = (u128::from(value) * LONGEST).div_ceil(largest.max(1).into());
+    "#".repeat(usize::try_from(length).unwrap_or(0))
+}
+
+/// Describes how much of a quota is used.
+pub(crate) fn quota(one: &proto::admin::QuotaUse) -> String {
+    format!(
+        "{} of {} used by {}",
+        size(one.used_bytes),
+        size(one.limit_bytes),
+        one.repositories
+    )
+}
+
 /// Such as "nodes 4, 7".
 pub(crate) fn node_ids(ids: impl IntoIterator<Item = u64>) -> String {
     let ids = Vec::from_iter(ids.into_iter().map(|id| id.to_string()));

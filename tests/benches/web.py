@@ -14,9 +14,10 @@ from benches.servers import start_argosy
 from harness import artifacts, pki, scanner
 from harness.cluster import Cluster, wait_for
 from harness.http_raw import Client
+from harness.logins import add_user, caller
 from harness.probes import admin
 from harness.receiver import receiver
-from harness.registry import Registry, expect, in_parallel, sha256
+from harness.registry import OCI_CONFIG, Registry, expect, in_parallel, sha256
 from harness.signatures import cosign, public_key
 
 ROUNDS = 9
@@ -29,6 +30,18 @@ PAGES = [
     "/ui/repositories/team1",
     "/ui/repositories/bench/many",
     "/api/v1/repositories/bench/many/-/tags",
+]
+
+LARGE_PAGES = [
+    *(f"ui/{page}" for page in ("", "?sort=size", "?q=nothing", "teams", "usage", "vulnerabilities", "audit", "cluster")),
+    *(f"ui/repositories/team990/app0{tail}" for tail in ("", "?days=400", "/-/images/v1")),
+    "ui/teams?pattern=team5/*",
+    "ui/vulnerabilities?q=CVE-2026-1000",
+    "ui/diff?from=team990/app0:v1&to=v2",
+    "ui/?q=5feceb6",
+    "api/v1/usage",
+    "api/v1/usage?by=team",
+    "api/v1/vulnerabilities",
 ]
 
 
@@ -67,6 +80,43 @@ def lists(bench: Any) -> None:
             rounds = [[milliseconds(registry, path) for registry in registries] for _ in range(5 * ROUNDS)]
             small, large = (statistics.median(column) for column in zip(*rounds, strict=True))
             print(f"{path}: {small:.1f} ms, {large:.1f} ms ({large / small:.2f}x); first {rounds[0][1]:.0f} ms")
+
+
+def commit(number: int) -> str:
+    return sha256(str(number).encode())[7:47]
+
+
+def build_images(registry: Registry, repositories: int) -> None:
+    """Ten images in each repository, and ten repositories in each team. Each image has a commit in a label."""
+
+    def create(repository: int) -> None:
+        for number in range(10 * repository, 10 * repository + 10):
+            labels = {"org.opencontainers.image.revision": commit(number), "findings": "HIGH=5 LOW=20"}
+            config = (OCI_CONFIG, {"os": "linux", "architecture": "amd64", "config": {"Labels": labels}})
+            artifacts.push(registry, f"team{repository // 10}/app{repository % 10}", f"v{number % 10}", config, [])
+
+    in_parallel(create, range(repositories))
+
+
+def pages(bench: Any) -> None:
+    """The pages of an administrator at 100,000 manifests in 10,000 repositories, of which 1,100 are scanned."""
+    os.environ["ARGOSY_BIN_DIR"] = str(bench.options.binaries)
+    with tempfile.TemporaryDirectory() as home, Cluster(1, settings=scanner.settings(Path(home))) as cluster:
+        node = cluster.nodes[0]
+        build_images(cluster.registry(), 10_000)
+        admin(node, "scan", "set", "team99*")
+        registry = caller(add_user(node, "root", "admin"), node)
+        admin(node, "auth", "enable")
+
+        def is_settled() -> bool:
+            notes = registry.request("GET", f"/api/v1/images?q={commit(99_999)}").json()["notes"]
+            found = registry.request("GET", "/api/v1/vulnerabilities?q=team99").json()
+            return not notes and found["worst"]["high"] == 1100
+
+        wait_for(is_settled, "the scans and the index of commits", 900, pause=5)
+        for path in LARGE_PAGES:
+            times = [milliseconds(registry, f"/{path}") for _ in range(ROUNDS)]
+            print(f"/{path}: {statistics.median(times):.0f} ms; first {times[0]:.0f} ms")
 
 
 def ruled_tags(registry: Registry, name: str, count: int, key: pki.Identity) -> None:
@@ -122,4 +172,4 @@ def telemetry(bench: Any) -> None:
             print(f"{name}: {statistics.median(one[number] for one in rounds):,.0f}/s ({ratio:.2f}x)")
 
 
-PARTS: dict[str, Callable[[Any], None]] = {"web-lists": lists, "tag-states": tag_states, "telemetry": telemetry}
+PARTS: dict[str, Callable[[Any], None]] = {"web-lists": lists, "pages": pages, "tag-states": tag_states, "telemetry": telemetry}

@@ -206,6 +206,7 @@ pub(crate) const ROOMS: &[Room] = &[
         &[
             "input",
             "oci",
+            "runtime",
             "metadata",
             "proto",
             "access",

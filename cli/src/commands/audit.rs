@@ -47,6 +47,13 @@ pub(crate) struct Filter {
     /// Only changes within this time, such as 24h, or since this time in UTC, such as 2026-12-24 or '2026-12-24 18:00'.
     #[arg(long, value_name = "TIME", value_parser = since_unix_ms)]
     since: Option<u64>,
+    /// Only changes before this time in UTC. A date such as 2026-12-31 includes that whole day.
+    #[arg(long, value_name = "TIME", value_parser = until_unix_ms)]
+    until: Option<u64>,
+}
+
+fn until_unix_ms(text: &str) -> Result<u64, &'static str> {
+    input::end_of(text, output::now_ms()).map_or_else(|| since_unix_ms(text), Ok)
 }
 
 fn since_unix_ms(text: &str) -> Result<u64, &'static str> {
@@ -128,10 +135,11 @@ async fn list(endpoints: &Endpoints, filter: Filter) -> Result<Vec<Event>, Comma
         action: filter.action.unwrap_or_default(),
         target: filter.target.unwrap_or_default(),
         since_unix_ms: filter.since.unwrap_or(0),
+        until_unix_ms: filter.until,
     };
     if wanted.action.contains("pull") {
-        let note = "the audit log records only changes; `clusterctl manifest list` shows when each image \
-                    was last pulled, and each node's access log shows who pulled it";
+        let note = "the audit log records only changes; `clusterctl explain IMAGE` shows who last pulled an \
+                    image, and each node's access log shows every pull";
         output::remark("note", note);
     }
     let (mut audit, mut events) = (client::audit(endpoints).await?, Vec::new());

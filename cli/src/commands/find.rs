@@ -17,8 +17,8 @@ enum TagOrder {
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// The text to search for: part of a repository name or tag, REPOSITORY:TAG, or at least the first 12 digits of a
-    /// digest. Names and tags may contain *. The digest of a platform manifest or layer finds the images that use it.
+    /// The text to search for: part of a repository name or tag, REPOSITORY:TAG, at least 12 digits of a digest, or at
+    /// least 7 digits of a source commit. Names and tags may contain *. The digest of a platform manifest or layer finds the images that use it.
     text: String,
     /// The order of each repository's tags. With version, the highest version comes first.
     #[arg(long, value_enum, value_name = "ORDER", default_value_t = TagOrder::Name)]
@@ -60,17 +60,25 @@ pub(crate) async fn run(
         }
     }
     output::cut(&mut images, arguments.limit as usize, "image");
-    let columns = ["REPOSITORY", "TAG", "MATCHED BY", "PUSHED (UTC)", "DIGEST"];
+    let columns = [
+        "REPOSITORY",
+        "TAG",
+        "MATCHED BY",
+        "PUSHED (UTC)",
+        "DIGEST",
+        "PUSHED BY",
+    ];
     output::list(format, &images, columns, row, |one| json!(one));
     Ok(())
 }
 
-fn row(one: &FoundImage) -> [String; 5] {
+fn row(one: &FoundImage) -> [String; 6] {
     [
         one.repository.clone(),
-        if one.tag.is_empty() { "-" } else { &one.tag }.to_owned(),
+        output::or_dash(&one.tag),
         one.matched.clone(),
         one.pushed_unix_ms.map_or("-".to_owned(), output::moment),
         one.digest.clone(),
+        output::or_dash(&one.pushed_by),
     ]
 }

@@ -228,7 +228,7 @@ pub(crate) async fn whoami(endpoints: &Endpoints, format: Format) -> Result<(), 
     if format == Format::Json {
         println!(
             "{:#}",
-            json!({ "server": server, "principal": who.principal, "is_admin": who.is_admin, "owns": who.owns, "is_auditor": who.is_auditor, "roles": who.roles })
+            json!({ "server": server, "principal": who.principal, "is_admin": who.is_admin, "owns": who.owns, "is_auditor": who.is_auditor, "roles": who.roles, "quotas": who.quotas })
         );
         return Ok(());
     }
@@ -253,6 +253,9 @@ pub(crate) async fn whoami(endpoints: &Endpoints, format: Format) -> Result<(), 
     }
     for role in who.roles.iter().filter(|_| !who.is_admin) {
         println!("has the role {role}");
+    }
+    for quota in &who.quotas {
+        println!("has a quota: {}", output::quota(quota));
     }
     Ok(())
 }

@@ -1,9 +1,11 @@
 //! `clusterctl repo`.
 
+use std::path::PathBuf;
+
 use clap::Subcommand;
 use input::counted;
 use proto::admin::{
-    DeleteRepositoryReply, ListRepositoriesRequest, Repository, RepositoryRequest,
+    ActivityRequest, DeleteRepositoryReply, ListRepositoriesRequest, Repository, RepositoryRequest,
     SetDescriptionRequest,
 };
 use proto::calls;
@@ -35,8 +37,27 @@ pub(crate) enum Command {
         /// One line of text. Pass '' to remove the description.
         description: String,
     },
-    /// Delete every tag and manifest of a repository. They can be restored for a limited time, which `gc status` shows.
-    /// Safe to retry.
+    /// Print or set the README of a repository, or print that of a Helm chart or a model.
+    Readme {
+        /// Repository name. For a chart or a model, give REPOSITORY:TAG.
+        repository: String,
+        /// Set the repository's README to this Markdown file, or to standard input with -. An empty file removes it.
+        #[arg(short, long, value_name = "FILE")]
+        file: Option<PathBuf>,
+        /// Print a chart's values.yaml instead of its README.
+        #[arg(long, conflicts_with = "file")]
+        values: bool,
+    },
+    /// Show a repository's pulls and pushes on each day.
+    Activity {
+        /// Repository name.
+        repository: String,
+        /// The number of days up to today.
+        #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=400))]
+        days: u32,
+    },
+    /// Delete every tag and manifest of a repository. `release rewind` restores them for a limited time, which `gc status`
+    /// shows. Safe to retry.
     Delete {
         /// Repository name.
         repository: String,
@@ -61,6 +82,17 @@ pub(crate) async fn run(
             let change = content.set_description(wanted).await?;
             super::access::report(format, change, "saved the description");
         }
+        Command::Readme {
+            repository,
+            file: Some(file),
+            ..
+        } => super::readme::set(endpoints, format, repository, &file).await?,
+        Command::Readme {
+            repository, values, ..
+        } => super::readme::print(endpoints, format, &repository, values).await?,
+        Command::Activity { repository, days } => {
+            activity(endpoints, format, ActivityRequest { repository, days }).await?
+        }
         Command::Show { repository: name } => {
             show(
                 format,
@@ -71,26 +103,72 @@ pub(crate) async fn run(
             );
         }
         Command::Delete { repository: name } => {
-            let wanted = RepositoryRequest { name };
-            let deletion = Deletion {
-                call: calls::content::DELETE_REPOSITORY,
-                repository: &wanted.name,
-                is_confirmed: false,
-                lists_effects: false,
-            };
-            let deleted: DeleteRepositoryReply =
-                deletion.submit(endpoints, format, &wanted).await?;
-            match format {
-                Format::Json => println!("{:#}", json!(deleted)),
-                Format::Table => println!(
-                    "deleted {} of {}; garbage collection frees the space once the manifests can \
-                     no longer be restored",
-                    counted(deleted.deleted_manifests, "manifest"),
-                    wanted.name
-                ),
-            }
+            delete(endpoints, format, RepositoryRequest { name }).await?
         }
     }
+    Ok(())
+}
+
+async fn delete(
+    endpoints: &Endpoints,
+    format: Format,
+    wanted: RepositoryRequest,
+) -> Result<(), CommandError> {
+    let name = &wanted.name;
+    let deletion = Deletion {
+        call: calls::content::DELETE_REPOSITORY,
+        repository: name,
+        is_confirmed: false,
+        lists_effects: false,
+    };
+    let deleted: DeleteRepositoryReply = deletion.submit(endpoints, format, &wanted).await?;
+    match format {
+        Format::Json => println!("{:#}", json!(deleted)),
+        Format::Table => println!(
+            "deleted {} of {name}; garbage collection frees the space once the manifests can no longer be \
+             restored. Until then, `clusterctl release rewind {name} --to TIME` brings them back",
+            counted(deleted.deleted_manifests, "manifest")
+        ),
+    }
+    Ok(())
+}
+
+async fn activity(
+    endpoints: &Endpoints,
+    format: Format,
+    wanted: ActivityRequest,
+) -> Result<(), CommandError> {
+    let activity = client::content(endpoints)
+        .await?
+        .get_activity(request(wanted))
+        .await?
+        .into_inner();
+    activity
+        .notes
+        .iter()
+        .for_each(|note| output::remark("note", note));
+    if format == Format::Json {
+        println!("{:#}", json!(activity));
+        return Ok(());
+    }
+    let most = activity
+        .pulls
+        .iter()
+        .map(|day| day.value)
+        .max()
+        .unwrap_or(0);
+    let days = activity.pulls.iter().zip(&activity.pushes);
+    output::rows(
+        ["DAY (UTC)", "PUSHES", "PULLS", ""],
+        days.map(|(pulls, pushes)| {
+            [
+                pulls.date.clone(),
+                pushes.value.to_string(),
+                pulls.value.to_string(),
+                output::bar(pulls.value, most),
+            ]
+        }),
+    );
     Ok(())
 }
 
@@ -159,6 +237,12 @@ fn show(format: Format, one: &Repository) {
         "blobs:      {}\nsize:       {size}\nunique:     {unique}\nlast push:  {pushed}",
         one.blobs
     );
+    if !one.pushed_by.is_empty() {
+        println!("pushed by:  {}", output::printable(&one.pushed_by));
+    }
+    for quota in &one.quotas {
+        println!("quota:      {}", output::quota(quota));
+    }
     if !one.description.is_empty() {
         println!("about:      {}", output::printable(&one.description));
     }

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use proto::admin::health_client::HealthClient;
-use proto::admin::{ListRequestsRequest, RecentRequest};
+use proto::admin::{AccountTraffic, ListRequestsRequest, RecentRequest};
 use serde_json::json;
 
 use crate::client::{CommandError, Endpoints, request};
@@ -22,7 +22,10 @@ pub(crate) struct Arguments {
     /// Only requests of this kind.
     #[arg(long, value_parser = ["refused", "not-found", "failed", "slow"])]
     kind: Option<String>,
-    /// Maximum number of requests to list.
+    /// List the busiest accounts of the last five minutes instead, with all their requests under /v2/.
+    #[arg(long, value_parser = ["account"], conflicts_with_all = ["repository", "id", "kind"])]
+    by: Option<String>,
+    /// Maximum number of requests or accounts to list.
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=1000))]
     limit: u32,
 }
@@ -38,13 +41,29 @@ pub(crate) async fn run(
         request_id: arguments.id.unwrap_or_default(),
         kind: arguments.kind.unwrap_or_default(),
         limit: arguments.limit + 1,
+        by_account: arguments.by.is_some(),
     });
     let mut health = HealthClient::new(endpoints.connection().await?);
     let mut listed = health.list_requests(wanted).await?.into_inner();
     output::cut(&mut listed.requests, arguments.limit as usize, "request");
-    output::count_listed(listed.requests.len());
+    output::cut(&mut listed.accounts, arguments.limit as usize, "account");
+    output::count_listed(listed.requests.len() + listed.accounts.len());
     match format {
         Format::Json => println!("{:#}", json!(listed)),
+        Format::Table if arguments.by.is_some() => {
+            let row = |one: &AccountTraffic| {
+                [
+                    one.principal.clone(),
+                    one.requests.to_string(),
+                    output::size(one.received_bytes),
+                    output::size(one.sent_bytes),
+                ]
+            };
+            output::rows(
+                ["ACCOUNT", "REQUESTS", "PUSHED", "PULLED"],
+                listed.accounts.iter().map(row),
+            );
+        }
         Format::Table if listed.requests.is_empty() => {
             println!(
                 "found no refused, failed or slow request for this search; a node keeps its list \

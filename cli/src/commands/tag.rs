@@ -47,6 +47,8 @@ pub(crate) enum Command {
         /// repository is used.
         target: String,
     },
+    /// Compare two images: their layers, their labels, and the findings that were added or fixed.
+    Diff(super::compare::Arguments),
     /// Delete a tag, or all tags that match a pattern. The manifests are kept, and `tag restore` restores a tag.
     Delete {
         /// Repository name, or REPOSITORY:TAG.
@@ -91,6 +93,7 @@ pub(crate) async fn run(
             sort,
         } => list(endpoints, format, repository, search, sort).await?,
         Command::Copy { source, target } => copy(endpoints, format, source, target).await?,
+        Command::Diff(arguments) => super::compare::run(endpoints, format, arguments).await?,
         Command::Delete { repository, tag } => {
             let (repository, tag) = reference::with_tag(&repository, tag.as_deref())?;
             delete(endpoints, format, DeleteTagRequest { repository, tag }).await?;
@@ -174,6 +177,7 @@ fn marks(state: &TagState) -> String {
     let marks = [
         (!state.refusal.is_empty(), "refused"),
         (state.is_unchecked, "unchecked"),
+        (state.is_scan_waiting, "waiting for a scan"),
         (state.signature == "verified", "signed"),
         (state.signature == "present", "unverified"),
         (state.signature == "untrusted", "untrusted"),
@@ -225,13 +229,22 @@ async fn list(
             image.map_or("-".to_owned(), |image| output::size(image.size_bytes)),
             tag.pushed_unix_ms.map_or("-".to_owned(), output::moment),
             tag.digest.clone(),
+            output::or_dash(&tag.pushed_by),
             tag.state.as_ref().map(marks).unwrap_or_default(),
         ]
     };
     output::list(
         format,
         &tags,
-        ["TAG", "KIND", "SIZE", "PUSHED (UTC)", "DIGEST", "STATE"],
+        [
+            "TAG",
+            "KIND",
+            "SIZE",
+            "PUSHED (UTC)",
+            "DIGEST",
+            "PUSHED BY",
+            "STATE",
+        ],
         row,
         |tag| json!(tag),
     );

@@ -1,19 +1,30 @@
 //! `clusterctl usage`.
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use input::counted;
-use proto::admin::{NodeUsage, RepositoryUsage, UsagePart, UsageReport, UsageRequest};
+use proto::admin::{NodeUsage, RepositoryUsage, TeamUsage, UsagePart, UsageReport, UsageRequest};
 use serde_json::json;
 
 use crate::client::{self, CommandError, Endpoints};
 use crate::output::{self, Format};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Grouping {
+    #[value(alias = "repo")]
+    Repository,
+    Team,
+}
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
     /// Only these repositories, such as 'shop/*'. The default is all repositories or, if you are a team owner, those of
     /// your teams.
     pattern: Option<String>,
-    /// Maximum number of repositories to list. The others are summed up.
+    /// The rows of the report. With `team`, it shows each team's size, quota and growth, and JSON has the figures of each
+    /// of the last 400 days.
+    #[arg(long, value_enum, default_value_t = Grouping::Repository)]
+    by: Grouping,
+    /// Maximum number of repositories or teams to list.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     limit: u32,
 }
@@ -27,16 +38,25 @@ pub(crate) async fn run(
     let wanted = UsageRequest {
         pattern: arguments.pattern.unwrap_or_default(),
         limit: arguments.limit,
+        by_team: arguments.by == Grouping::Team,
+        days: if format == Format::Json { 400 } else { 1 },
     };
     let report = client::content(endpoints).await?.usage(wanted).await?;
     let report = report.into_inner();
-    output::count_listed(report.repositories.len());
+    output::count_listed(report.repositories.len() + report.teams.len());
     if format == Format::Json {
         println!("{:#}", json!(report));
     } else {
-        print_parts(&report);
-        print_repositories(&report);
-        print_nodes(&report);
+        if arguments.by == Grouping::Team {
+            print_teams(&report);
+        } else {
+            print_parts(&report);
+            print_repositories(&report);
+            print_nodes(&report);
+        }
+        if let Some(forecast) = &report.forecast {
+            println!("\nforecast: {}", forecast.summary);
+        }
     }
     for node in &report.unreachable_nodes {
         let text = format!("node {node} did not report its uploads, cache and trash");
@@ -51,6 +71,31 @@ fn size(bytes: u64) -> String {
         "-".to_owned()
     } else {
         output::size(bytes)
+    }
+}
+
+fn print_teams(report: &UsageReport) {
+    let row = |one: &TeamUsage| {
+        [
+            one.team.clone(),
+            size(one.bytes),
+            one.limit_bytes.map_or("-".to_owned(), output::size),
+            output::growth(one.week_growth_bytes),
+            output::growth(one.month_growth_bytes),
+        ]
+    };
+    output::rows(
+        ["TEAM", "SIZE", "QUOTA", "7 DAYS", "30 DAYS"],
+        report.teams.iter().map(row),
+    );
+    if report.other_teams > 0 {
+        output::remark(
+            "note",
+            &format!(
+                "the list leaves out {}; raise --limit to see more",
+                counted(report.other_teams, "smaller team")
+            ),
+        );
     }
 }
 

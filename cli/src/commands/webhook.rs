@@ -23,6 +23,11 @@ pub(crate) enum Command {
     Add(Add),
     /// List webhooks with their backlog and last error.
     List,
+    /// Show the time and status of a webhook's last 20 deliveries, newest first.
+    Deliveries {
+        /// Webhook name.
+        name: String,
+    },
     /// Send one test message to a webhook. Exits with 1 unless the endpoint accepts it.
     Test {
         /// Webhook name.
@@ -89,6 +94,7 @@ pub(crate) async fn run(
     match command {
         Command::Add(arguments) => add(endpoints, format, arguments).await?,
         Command::Test { name } => test(endpoints, format, name).await?,
+        Command::Deliveries { name } => deliveries(endpoints, format, &name).await?,
         Command::Resume => {
             let wanted = request(ResumeRequest {
                 webhooks: true,
@@ -106,12 +112,7 @@ pub(crate) async fn run(
             policy::unset(endpoints, format, "allowed-host", &host, &done).await?;
         }
         Command::List => {
-            let webhooks = client::events(endpoints)
-                .await?
-                .list_webhooks(request(ListWebhooksRequest {}))
-                .await?
-                .into_inner()
-                .webhooks;
+            let webhooks = all(endpoints).await?;
             let columns = [
                 "NAME",
                 "URL",
@@ -135,6 +136,47 @@ pub(crate) async fn run(
             .await?;
         }
     }
+    Ok(())
+}
+
+async fn all(endpoints: &Endpoints) -> Result<Vec<WebhookStatus>, CommandError> {
+    let mut events = client::events(endpoints).await?;
+    Ok(events
+        .list_webhooks(request(ListWebhooksRequest {}))
+        .await?
+        .into_inner()
+        .webhooks)
+}
+
+async fn deliveries(endpoints: &Endpoints, format: Format, name: &str) -> Result<(), CommandError> {
+    let webhook = all(endpoints)
+        .await?
+        .into_iter()
+        .find(|one| one.name.eq_ignore_ascii_case(name));
+    let missing = || {
+        CommandError::Refused(format!(
+            "the webhook {name} does not exist; see `clusterctl webhook list`"
+        ))
+    };
+    let row = |one: &proto::resource::WebhookDelivery| {
+        let status = if one.status == 0 {
+            "no response".to_owned()
+        } else {
+            one.status.to_string()
+        };
+        [
+            output::moment(one.unix_ms),
+            status,
+            one.sequence.to_string(),
+        ]
+    };
+    output::list(
+        format,
+        &webhook.ok_or_else(missing)?.deliveries,
+        ["WHEN (UTC)", "STATUS", "EVENT"],
+        row,
+        |one| json!(one),
+    );
     Ok(())
 }
 

@@ -121,6 +121,8 @@ pub struct Access {
     /// The time at which each token was last used, in Unix milliseconds, keyed by token ID. Entries stay here until
     /// they are written to the replicated state.
     pub(crate) token_uses: Mutex<HashMap<String, u64>>,
+    /// The logins that wait to be written to the replicated state, keyed by user name.
+    pub(crate) logins: Mutex<HashMap<String, proto::resource::LastLogin>>,
 }
 
 impl Access {
@@ -152,6 +154,7 @@ impl Access {
             ldap_connections: Pool::new(LDAP_CONNECTIONS),
             failed_logins: FailedLogins::new(),
             token_uses: Mutex::default(),
+            logins: Mutex::default(),
             team_changes: Limiter::new(OWN_CHANGE_INTERVAL, TEAM_CHANGES_BURST),
             own_changes: Limiter::new(OWN_CHANGE_INTERVAL, OWN_CHANGES_BURST),
         })

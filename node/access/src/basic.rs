@@ -56,6 +56,20 @@ impl Access {
         self.sources().ldap.as_ref()?.holdoff.cause()
     }
 
+    /// Tries the cluster's own login again if the LDAP server has refused it, so that the refusal ends without a user's
+    /// request.
+    pub async fn retry_ldap(&self) {
+        let sources = self.sources();
+        if let Some(ldap) = sources
+            .ldap
+            .as_ref()
+            .filter(|ldap| ldap.holdoff.cause().is_some())
+            && let Ok(name) = Name::account("argosy")
+        {
+            drop(ldap.look_up(&name).await);
+        }
+    }
+
     /// Returns why the last LDAP query failed, if that was recent.
     pub fn ldap_failure(&self) -> Option<String> {
         self.sources().ldap.as_ref()?.failure()

@@ -50,6 +50,12 @@ metadata::plain_kind! {
     pub TokenUses(pb::TokenUse) = "token-use", const IS_BOOKKEEPING: bool = true;
 }
 metadata::plain_kind! {
+    /// Each user's last login, keyed by user name.
+    pub LastLogins(pb::LastLogin) = "last-login",
+    const IS_BOOKKEEPING: bool = true;
+    const FEATURE_LEVEL: u32 = metadata::feature_level::FIGURES_LEVEL;
+}
+metadata::plain_kind! {
     /// Disabled accounts, keyed by subject, such as `user:alice`.
     pub Disabled(pb::DisabledAccount) = "disabled"
 }

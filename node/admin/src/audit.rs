@@ -5,7 +5,7 @@ mod segments;
 
 use metadata::command::{Command, RecordEvent};
 use metadata::event::{self, ChainFault, Event, EventChain, EventRetention};
-use metadata::resource::{self, SINGLETON};
+use metadata::resource::{self, Invalid, SINGLETON};
 use metadata::view::MetadataView;
 use oci::glob_matches;
 
@@ -29,6 +29,10 @@ pub struct EventFilter {
     pub target: String,
     /// The time of the oldest events to include, in Unix milliseconds.
     pub since_unix_ms: u64,
+    /// If set, only events before this time are included.
+    pub until_unix_ms: Option<u64>,
+    /// If true, omits the events `blob.push`, of which each pushed image has several.
+    pub hides_blob_pushes: bool,
     /// If true, omits the events that the vulnerability scanner causes by storing its reports.
     pub hides_scanner: bool,
 }
@@ -43,7 +47,13 @@ impl EventFilter {
     /// Returns true if the event's principal and time match the filter.
     fn matches_origin(&self, event: &Event) -> bool {
         event.unix_ms >= self.since_unix_ms
+            && self.until_unix_ms.is_none_or(|until| event.unix_ms < until)
+            && !self.hides_action(&event.action)
             && self.matches_actor(&event.principal, event.action == event::SCAN_REFUSAL)
+    }
+
+    fn hides_action(&self, action: &str) -> bool {
+        self.hides_blob_pushes && action == "blob.push"
     }
 
     fn matches_actor(&self, principal: &str, is_scan_refusal: bool) -> bool {
@@ -60,8 +70,8 @@ fn matches(pattern: &str, text: &str) -> bool {
 /// event. Returns an empty string if only administrators may read the event.
 fn scope(event: &Event) -> &str {
     match event.action.split('.').next().unwrap_or_default() {
-        "blob" | "manifest" | "tag" | "description" | "immutable" | "retention" | "scan"
-        | "signature" | "quota" | "block" => metadata::policy::patterns(&event.target).0,
+        "blob" | "manifest" | "tag" | "description" | "readme" | "immutable" | "retention"
+        | "scan" | "signature" | "quota" | "block" => metadata::policy::patterns(&event.target).0,
         "grant" => event.target.rsplit(':').next().unwrap_or_default(),
         _ => &event.team,
     }
@@ -88,6 +98,25 @@ pub struct Verified {
 }
 
 impl Admin {
+    /// Returns a filter for the events between two times that a person has typed. An empty time sets no limit.
+    pub fn events_between(&self, from: &str, until: &str) -> Result<EventFilter> {
+        let read = |text: &str, parse: fn(&str, u64) -> Option<u64>| {
+            let invalid = || {
+                Invalid(format!(
+                    "invalid time {text:?}: use a date such as 2026-12-24, or a time such as 2026-12-24T18:00:00Z"
+                ))
+            };
+            (!text.trim().is_empty())
+                .then(|| parse(text, self.now_ms()).ok_or_else(invalid))
+                .transpose()
+        };
+        Ok(EventFilter {
+            since_unix_ms: read(from, input::moment)?.unwrap_or(0),
+            until_unix_ms: read(until, input::end_of)?,
+            ..EventFilter::default()
+        })
+    }
+
     /// Returns up to `limit` matching events whose sequence number is lower than `before`, newest first.
     #[crate::boxed]
     pub async fn events(

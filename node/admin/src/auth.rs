@@ -343,6 +343,15 @@ impl Admin {
         self.enable_auth(principal).await.map(|_| is_new)
     }
 
+    /// Retries a directory that has refused this node's own account, so that its warning clears without a login.
+    /// The pause is that of a login source which keeps refusing, so these attempts do not lock the account.
+    pub(crate) async fn retry_ldap(self) {
+        loop {
+            tokio::time::sleep(runtime::Holdoff::LONGEST).await;
+            self.access.retry_ldap().await;
+        }
+    }
+
     /// Runs the background job that asks the single sign-on provider whether its users still exist.
     pub(crate) async fn renew_sign_ons(self) {
         let interval = self.access.sign_on_interval().clone();

@@ -143,6 +143,10 @@ impl Governance {
             last_change,
             ..ImageExplanation::default()
         };
+        if let Some(digest) = digest.filter(|_| question.caller.sees_pullers(name)) {
+            reply.pullers =
+                crate::history::accounts::pullers(view, name, digest, self.admin.now_ms())?;
+        }
         if let Some(change) = reply
             .last_change
             .as_mut()

@@ -24,6 +24,7 @@ pub mod gc;
 mod governance;
 mod grants;
 mod health;
+mod history;
 mod imagesets;
 mod last_admin;
 mod listing;
@@ -34,6 +35,7 @@ mod namespaces;
 mod plan;
 mod preview;
 mod principal;
+pub mod quotas;
 mod releases;
 mod remotes;
 mod removal;
@@ -81,7 +83,7 @@ pub use error::AdminError;
 pub use governance::Governance;
 pub use health::{describe_backlog, expiring_tokens};
 pub use imagesets::image_set_summaries;
-pub use namespaces::{Namespace, QuotaUse};
+pub use namespaces::{Namespace, TeamEntry};
 pub use plan::{Held, Review, ReviewOptions, Reviewed};
 pub use preview::Preview;
 pub use principal::Principal;
@@ -169,6 +171,7 @@ impl Admin {
             .work
             .background("record token uses", admin.clone().record_token_uses());
         (admin.work).background("renew sign-ons", admin.clone().renew_sign_ons());
+        (admin.work).background("retry LDAP", admin.clone().retry_ldap());
         admin
     }
 

@@ -24,7 +24,14 @@ impl Admin {
         after: Option<&str>,
     ) -> Result<Vec<ListedResource>> {
         Ok(match kind {
-            Users::NAME => encode::<Users>(self.list::<Users>(principal, after).await?),
+            Users::NAME => {
+                let users = self.users(principal, after).await?.into_iter();
+                page(users.map(|user| ListedResource {
+                    body: user.encode_to_vec().into(),
+                    name: user.name,
+                    revision: 0,
+                }))
+            }
             Memberships::NAME => {
                 encode::<Memberships>(self.list::<Memberships>(principal, after).await?)
             }
@@ -90,16 +97,20 @@ impl Admin {
     }
 }
 
-fn encode<K: Kind>(page: impl IntoIterator<Item = Stored<K::Body>>) -> Vec<ListedResource> {
+fn encode<K: Kind>(resources: impl IntoIterator<Item = Stored<K::Body>>) -> Vec<ListedResource> {
+    page(resources.into_iter().map(|stored| ListedResource {
+        name: stored.name,
+        revision: stored.revision.0,
+        body: K::redact(stored.body).encode_to_vec().into(),
+    }))
+}
+
+fn page(resources: impl Iterator<Item = ListedResource>) -> Vec<ListedResource> {
     let mut bytes = 0;
-    let listed = page.into_iter().map_while(|stored| {
-        let (has_room, body) = (bytes <= PAGE_BYTES, K::redact(stored.body).encode_to_vec());
-        bytes += stored.name.len() + body.len();
-        has_room.then(|| ListedResource {
-            name: stored.name,
-            revision: stored.revision.0,
-            body: body.into(),
-        })
+    let listed = resources.take_while(|one| {
+        let has_room = bytes <= PAGE_BYTES;
+        bytes += one.name.len() + one.body.len();
+        has_room
     });
     listed.collect()
 }

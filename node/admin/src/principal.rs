@@ -177,6 +177,15 @@ impl Principal {
         !matches!(self, Principal::Anybody) && !self.session().is_some_and(Session::is_anonymous)
     }
 
+    /// Returns the name of an account as this principal may see it. It is empty for an anonymous caller.
+    pub(crate) fn shown_account(&self, account: String) -> String {
+        if self.is_known() {
+            account
+        } else {
+            String::new()
+        }
+    }
+
     /// Returns the logged-in user, if the principal is a user who may manage their own tokens.
     pub fn person(&self) -> Option<Person<'_>> {
         self.session()?.person()

@@ -37,7 +37,7 @@ impl Admin {
         pattern: &RepositoryPattern,
     ) -> Result<RepositoryAccess> {
         let mut access = RepositoryAccess {
-            roles: held_roles(view, pattern)?,
+            roles: held_roles(view, pattern, self.now_ms())?,
             notes: Vec::new(),
         };
         if access.roles.len() > ROLES_MAX {
@@ -66,7 +66,7 @@ impl Admin {
         if has_groups
             && (sources.contains(&LoginSource::Ldap) || sources.contains(&LoginSource::Oidc))
         {
-            let note = "the members that a group has in LDAP or single sign-on are not listed";
+            let note = "the members that a group has in LDAP or single sign-on are listed as of their last login";
             access.notes.push(note.to_owned());
         }
         access.notes.extend(
@@ -79,7 +79,11 @@ impl Admin {
 }
 
 /// Returns the roles on `pattern`. It stops adding members once the list is longer than `ROLES_MAX`.
-fn held_roles(view: &dyn MetadataView, pattern: &RepositoryPattern) -> Result<Vec<HeldRole>> {
+fn held_roles(
+    view: &dyn MetadataView,
+    pattern: &RepositoryPattern,
+    now_ms: u64,
+) -> Result<Vec<HeldRole>> {
     let rules = resource::select::<Grants, _>(view, None, usize::MAX, |grant| {
         let rule = pattern
             .overlaps(&grant.body.repositories)
@@ -112,6 +116,22 @@ fn held_roles(view: &dyn MetadataView, pattern: &RepositoryPattern) -> Result<Ve
             }
             (roles.len() > ROLES_MAX).then_some(())
         })?;
+        for user in crate::history::accounts::external_users(view, None, usize::MAX, now_ms)? {
+            let rules = user
+                .source_groups
+                .iter()
+                .filter_map(|group| of_groups.get(group.as_str()));
+            for rule in rules
+                .flatten()
+                .take((ROLES_MAX + 1).saturating_sub(roles.len()))
+            {
+                roles.push(held(
+                    format!("user:{}", user.name),
+                    rule,
+                    rule.subject.to_string(),
+                ));
+            }
+        }
     }
     for role in &mut roles {
         role.is_disabled = resource::get::<Disabled>(view, &role.subject)?.is_some();

@@ -1,5 +1,7 @@
 //! Keeps a list of recent refused, failed and slow requests on each node, and searches the lists of all nodes.
 
+mod traffic;
+
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,6 +11,8 @@ use oci::glob_matches;
 use parking_lot::{Mutex, MutexGuard};
 use proto::admin::{ListRequestsRequest, RecentRequest, RequestList};
 
+pub use self::traffic::Traffic;
+use self::traffic::busiest;
 use crate::cluster::Cluster;
 use crate::{Principal, Result, names};
 
@@ -37,11 +41,15 @@ const KIND_NAMES: [&str; 4] = ["refused", "not-found", "failed", "slow"];
 
 /// The recent requests of one node, kept in memory. Clones share the same lists.
 #[derive(Clone, Default)]
-pub struct RecentRequests(Arc<Mutex<[VecDeque<RecentRequest>; 4]>>);
+pub struct RecentRequests {
+    lists: Arc<Mutex<[VecDeque<RecentRequest>; 4]>>,
+    /// The counts of all requests, including routine ones.
+    pub traffic: Arc<Traffic>,
+}
 
 impl RecentRequests {
     fn lock(&self) -> MutexGuard<'_, [VecDeque<RecentRequest>; 4]> {
-        self.0.lock()
+        self.lists.lock()
     }
 
     /// Records a request. If the list for `kind` is full, its oldest request is dropped.
@@ -63,8 +71,21 @@ impl RecentRequests {
         list.push_front(request);
     }
 
+    /// Returns this node's part of the reply to `wanted`.
+    pub fn reply(&self, wanted: &ListRequestsRequest) -> RequestList {
+        let mut reply = RequestList::default();
+        if wanted.by_account {
+            let mut all = self.traffic.list();
+            all.retain(|one| names::is_actor(&wanted.principal, &one.principal));
+            reply.accounts = busiest(all, KEPT + 1);
+        } else {
+            reply.requests = self.list(wanted);
+        }
+        reply
+    }
+
     /// Returns the recorded requests that match the filter, newest first.
-    pub fn list(&self, wanted: &ListRequestsRequest) -> Vec<RecentRequest> {
+    fn list(&self, wanted: &ListRequestsRequest) -> Vec<RecentRequest> {
         // Clone the lists, so that request handlers do not wait for the lock while the patterns are matched.
         let all = self.lock().clone().into_iter().flatten();
         newest(all.filter(|one| is_wanted(wanted, one)).collect(), wanted)
@@ -73,13 +94,17 @@ impl RecentRequests {
 
 fn newest(mut requests: Vec<RecentRequest>, wanted: &ListRequestsRequest) -> Vec<RecentRequest> {
     requests.sort_by_key(|one| Reverse(one.unix_ms));
-    requests.truncate(match wanted.limit as usize {
+    requests.truncate(limit(wanted));
+    requests
+}
+
+fn limit(wanted: &ListRequestsRequest) -> usize {
+    match wanted.limit as usize {
         0 => LISTED,
         // Allow one entry more than `KEPT`. A client asks for one more entry than it shows, to detect whether the list
         // is truncated.
         limit => limit.min(KEPT + 1),
-    });
-    requests
+    }
 }
 
 fn is_wanted(wanted: &ListRequestsRequest, one: &RecentRequest) -> bool {
@@ -124,19 +149,31 @@ impl Cluster {
             ))
             .into());
         }
+        if wanted.by_account
+            && ![&wanted.repository, &wanted.request_id, &wanted.kind]
+                .iter()
+                .all(|text| text.is_empty())
+        {
+            return Err(Invalid(
+                "the busiest accounts can be filtered only by principal".to_owned(),
+            )
+            .into());
+        }
         let mut all = RequestList::default();
         for (node, listed) in self.nodes.requests(wanted).await {
             let Some(listed) = listed else {
                 all.unreachable_nodes.push(node.0);
                 continue;
             };
-            let own = listed.requests.into_iter();
+            all.accounts.extend(listed.accounts);
+            let own = listed.requests.into_iter().filter(|_| !wanted.by_account);
             all.requests.extend(own.map(|one| RecentRequest {
                 node_id: node.0,
                 ..one
             }));
         }
         all.requests = newest(all.requests, wanted);
+        all.accounts = busiest(all.accounts, limit(wanted));
         Ok(all)
     }
 }

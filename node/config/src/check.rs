@@ -108,6 +108,7 @@ impl TryFrom<RawConfig> for Config {
             given_keys: std::collections::BTreeSet::new(),
             is_in_image: false,
             warnings: Vec::new(),
+            secret_files: Vec::new(),
         })
     }
 }

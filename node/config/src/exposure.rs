@@ -103,13 +103,25 @@ impl Config {
         Ok(self.sends_ldap_in_clear().then(|| warning.to_owned()))
     }
 
-    /// Refuses plain LDAP that nobody has asked for, and returns a warning for each secret that others can read. Each
-    /// warning continues a sentence that begins with the node's name.
-    pub(super) fn check_exposure(
+    /// Returns a warning if every user can read a file that has a secret. It continues a sentence that begins with the
+    /// node's name.
+    pub fn secret_warning(&self) -> Option<String> {
+        let (key, path) = self
+            .secret_files
+            .iter()
+            .find(|(_, path)| is_readable_by_all(path))?;
+        Some(format!(
+            "has the secret {key} in {}, which every user of the machine can read; give that file \
+             the node's group, and run `chmod o-rwx` on it",
+            path.display()
+        ))
+    }
+
+    /// Returns each secret key that is set in a file, with that file.
+    pub(super) fn find_secret_files(
         &self,
         sources: &BTreeMap<String, Source>,
-    ) -> Result<Vec<String>, ConfigError> {
-        let mut warnings = Vec::from_iter(self.plain_ldap_warning()?);
+    ) -> Vec<(&'static str, std::path::PathBuf)> {
         let raw = &self.raw;
         let mut endpoints = raw.notifications.endpoints.iter();
         let secrets = [
@@ -125,18 +137,14 @@ impl Config {
             ),
         ];
         // A container has no other users, and its mounted files are usually readable by all.
-        let mut held = secrets
+        let held = secrets
             .into_iter()
             .filter(|(_, is_held)| *is_held && !self.is_in_image);
-        warnings.extend(held.find_map(|(key, _)| match sources.get(key)? {
-            Source::File(path) if is_readable_by_all(path) => Some(format!(
-                "has the secret {key} in {}, which every user of the machine can read; give that file \
-                 the node's group, and run `chmod o-rwx` on it",
-                path.display()
-            )),
+        let files = held.filter_map(|(key, _)| match sources.get(key)? {
+            Source::File(path) => Some((key, path.clone())),
             _ => None,
-        }));
-        Ok(warnings)
+        });
+        files.collect()
     }
 }
 
@@ -213,14 +221,14 @@ mod tests {
             "[mirror]\nurl = 'https://a.example'\nusername = 'u'\npassword = 'p'\n",
         )
         .unwrap();
+        let loaded = crate::load(Some(&path), [], &[]).unwrap();
         for (of_directory, of_file, warnings) in
             [(0o755, 0o644, 1), (0o755, 0o640, 0), (0o700, 0o644, 0)]
         {
             fs::set_permissions(directory.path(), Permissions::from_mode(of_directory)).unwrap();
             fs::set_permissions(&path, Permissions::from_mode(of_file)).unwrap();
-            let loaded = crate::load(Some(&path), [], &[]).unwrap();
             assert_eq!(
-                loaded.config.warnings.len(),
+                loaded.config.secret_warning().iter().len(),
                 warnings,
                 "{of_directory:o} {of_file:o}"
             );

@@ -95,6 +95,8 @@ pub struct Config {
     pub is_in_image: bool,
     /// The warnings about exposed secrets. Each continues a sentence that begins with the node's name.
     pub warnings: Vec<String>,
+    /// The secret keys that are set in a file, each with that file.
+    pub secret_files: Vec<(&'static str, std::path::PathBuf)>,
 }
 
 impl Config {

@@ -123,8 +123,12 @@ pub fn load_with_distribution(
         );
     }
     let config = complete(Config::try_from(raw)?, &sources, is_in_image)?;
-    let exposed = config.warnings.iter();
-    let exposed = exposed.map(|text| format!("this node {text}"));
+    let exposed = config
+        .warnings
+        .iter()
+        .cloned()
+        .chain(config.secret_warning());
+    let exposed = Vec::from_iter(exposed.map(|text| format!("this node {text}")));
     Ok(Loaded {
         warnings: warnings.chain(exposed).collect(),
         config,
@@ -147,7 +151,8 @@ fn complete(
             "single sign-on needs ui.enabled = true, because its users log in through the web UI";
         return super::check::invalid("oidc", "issuer", message);
     }
-    config.warnings = config.check_exposure(sources)?;
+    config.warnings = Vec::from_iter(config.plain_ldap_warning()?);
+    config.secret_files = config.find_secret_files(sources);
     Ok(config)
 }
 

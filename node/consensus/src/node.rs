@@ -261,6 +261,7 @@ impl RaftNode {
                 response,
             });
         }
+        let _wait = runtime::Awaited::Commit.begin();
         let permits = kibibytes(encoded.len().min(self.options.proposals_in_flight_bytes));
         let turn =
             tokio::time::timeout_at(deadline.into(), self.in_flight.acquire_many(permits)).await;
@@ -368,6 +369,7 @@ impl MetadataLog for RaftNode {
         if Mutant::SkippedBarrier.is_on() && !self.is_leader() {
             return Ok(self.applied());
         }
+        let _wait = runtime::Awaited::Peer.begin();
         loop {
             if self.is_claimed_elsewhere() {
                 return Err(LogError::NoLeader);

@@ -18,7 +18,7 @@ use registry::error::RegistryError;
 use responses::carried::{self, Carried};
 use responses::{Fault, HttpError};
 use runtime::Age as _;
-use runtime::{Clients, RequestScope, Visit};
+use runtime::{Awaited, Clients, RequestScope, Visit, Wait};
 
 use super::gate::Gate;
 use super::headers::{self, DOCKER_CONTENT_DIGEST};
@@ -52,6 +52,8 @@ pub(super) struct Exchange {
     outcome: Outcome,
     /// A guard that counts the client as being served until the request ends.
     visit: Option<Visit>,
+    /// The wait for the client to take the last frame of the response that was ready.
+    wait: Option<Wait>,
 }
 
 #[derive(Default)]
@@ -72,9 +74,15 @@ struct Received {
     bytes: Arc<AtomicU64>,
     /// The node's record of client traffic, or `None` if this request does not count towards the node's load.
     clients: Option<Clients>,
+    /// The wait for the next frame of the request's body.
+    wait: Option<Wait>,
 }
 
 impl Carried for Received {
+    fn polled(&mut self, is_pending: bool) {
+        self.wait = is_pending.then(|| Awaited::Client.begin());
+    }
+
     fn count(&mut self, bytes: usize) {
         self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         if let Some(clients) = &self.clients {
@@ -84,6 +92,15 @@ impl Carried for Received {
 }
 
 impl Carried for Exchange {
+    fn polled(&mut self, is_pending: bool) {
+        let scope = self.scope.as_ref().filter(|_| !is_pending);
+        self.wait = scope.map(|scope| {
+            self.wait
+                .take()
+                .unwrap_or_else(|| scope.waits().clone().begin(Awaited::Client))
+        });
+    }
+
     fn count(&mut self, bytes: usize) {
         self.sent_bytes += bytes as u64;
         if self.visit.is_some() {
@@ -114,6 +131,7 @@ impl Exchange {
             let counter = Received {
                 bytes: received.clone(),
                 clients: visit.is_some().then(|| front.clients.clone()),
+                wait: None,
             };
             body = carried::wrap(counter, body);
         }
@@ -126,6 +144,7 @@ impl Exchange {
             sent_bytes: 0,
             outcome: Outcome::default(),
             visit,
+            wait: None,
         };
         (exchange, body)
     }
@@ -282,6 +301,13 @@ impl Exchange {
     /// include it. For any other request, this function returns early to avoid the cost of entering the request's
     /// tracing span.
     fn finish(&self, gate: &Gate) {
+        if let Some((recent, _)) = self.front.requests.get()
+            && self.head.parts.uri.path().starts_with("/v2/")
+        {
+            recent
+                .traffic
+                .count(self.principal(), self.received_bytes(), self.sent_bytes);
+        }
         let duration = self.started.age();
         let kind = self.kind(duration);
         let is_logged = self.is_logged(gate, kind);
@@ -302,7 +328,11 @@ impl Exchange {
             .status
             .map_or(CLIENT_LEFT, |status| status.as_u16());
         let client = Peer::client(parts, &gate.trusted_proxies);
-        let (path, reason) = (trace::loggable(parts.uri.path()), self.reason());
+        let slow = self.scope.as_ref().filter(|_| kind == Some(Kind::Slow));
+        let reason = self
+            .reason()
+            .or_else(|| Some(slow?.waits().describe(duration)));
+        let path = trace::loggable(parts.uri.path());
         if is_logged {
             tracing::info!(
                 target: ACCESS_LOG,

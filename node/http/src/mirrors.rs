@@ -10,7 +10,7 @@ use registry::{Freshness, Seen};
 use responses::HttpError;
 
 use super::Front;
-use super::headers::{self, ARGOSY_CACHE, ARGOSY_PURPOSE, ARGOSY_STORED, ARGOSY_SYNC};
+use super::headers::{self, ARGOSY_CACHE, ARGOSY_STORED, ARGOSY_SYNC};
 use super::places::moved_to;
 use super::request::Head;
 
@@ -34,29 +34,6 @@ impl Front {
             _ => Ok(()),
         }
     }
-
-    /// Returns 404 to a push rule's `repair` request if one of the manifest's blobs has no readable copy. The rule then
-    /// checks the blobs, which it skips for a manifest that exists.
-    pub(super) async fn hide_damaged_from_sync(
-        &self,
-        head: &Head,
-        repository: &RepositoryName,
-        reference: &Reference,
-    ) -> Result<(), HttpError> {
-        if let Some(digest) = reference.digest()
-            && headers::text(&head.parts.headers, ARGOSY_PURPOSE) == Some(mirror::headers::REPAIR)
-            && Box::pin(self.registry.has_unreadable_blob(repository, digest)).await?
-        {
-            let (status, code) = (StatusCode::NOT_FOUND, ErrorCode::ManifestUnknown);
-            return Err(HttpError::new(
-                status,
-                code,
-                "a blob of the manifest has no readable copy",
-            ));
-        }
-        Ok(())
-    }
-
     /// Adds the `Argosy-Sync` header to the response, if the request has that header and the response does not have it
     /// yet. `image` is the requested repository and tag, or `None` if there is no tag that the caller may pull.
     pub(super) fn reply_to_sync(

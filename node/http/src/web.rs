@@ -35,6 +35,8 @@ const OWN_TURNS: usize = 6;
 /// requests that work without a quorum.
 const WAITERS: usize = 256;
 const BODY_MAX_BYTES: u32 = 64 << 10;
+/// A form encodes each byte of a README in up to six.
+const README_BODY_MAX_BYTES: u32 = 7 * BODY_MAX_BYTES;
 /// The paths that work without a quorum, besides those of the login form.
 const WITHOUT_QUORUM: [&str; 10] = [
     "/api/grpc/argosy.admin.v1.Admin/Status",
@@ -125,7 +127,15 @@ impl Web {
         let (body, _room) = if head.parts.method.is_safe() {
             (None, None)
         } else {
-            Some(self.front.small_body(head, body, BODY_MAX_BYTES).await?).unzip()
+            let is_readme = ["/-/readme", "/SetReadme"]
+                .iter()
+                .any(|end| head.parts.uri.path().ends_with(end));
+            let max_bytes = if is_readme {
+                README_BODY_MAX_BYTES
+            } else {
+                BODY_MAX_BYTES
+            };
+            Some(self.front.small_body(head, body, max_bytes).await?).unzip()
         };
         let path = head.parts.uri.path();
         let (is_ui, needs_quorum) = (path.starts_with("/ui"), needs_quorum(path));

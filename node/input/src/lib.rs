@@ -27,7 +27,7 @@ pub use duration::{
 pub use host::is_loopback;
 pub use limits::{InputError, Limits};
 pub use members::{Members, members};
-pub use moment::moment;
+pub use moment::{end_of, moment};
 pub use plural::{counted, duration_in_words, plural};
 pub use print::{printable, printable_lines, without_password};
 pub use rate::bytes_per_second;

@@ -2,11 +2,12 @@
 
 use std::time::UNIX_EPOCH;
 
+const DAY_MS: u64 = 86_400_000;
+
 /// Parses a point in time into Unix milliseconds. The text can be an RFC 3339 timestamp, a date with an optional time
 /// in UTC, or a duration before `now_ms` such as `2h ago`. It can also be `today` or `yesterday`, which mean the start
 /// of that day in UTC.
 pub fn moment(text: &str, now_ms: u64) -> Option<u64> {
-    const DAY_MS: u64 = 86_400_000;
     let text = text.trim();
     for (word, earlier_ms) in [("today", 0), ("yesterday", DAY_MS)] {
         if text.eq_ignore_ascii_case(word) {
@@ -54,6 +55,14 @@ fn offset_ms(zone: &str) -> Option<i64> {
         .then_some((number / 100 * 60 + number % 100) * 60_000)
 }
 
+/// Like [`moment`], for the end of a period. A day such as `2026-12-24` or `today` is included, so it ends at the next
+/// midnight.
+pub fn end_of(text: &str, now_ms: u64) -> Option<u64> {
+    let unix_ms = moment(text, now_ms)?;
+    let is_day = unix_ms.is_multiple_of(DAY_MS) && !text.contains(':');
+    Some(unix_ms + if is_day { DAY_MS } else { 0 })
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::test_runner::{Config, RngSeed};
@@ -61,6 +70,19 @@ mod tests {
     use super::*;
 
     const NOON_MS: u64 = 1_798_372_800_000;
+
+    #[test]
+    fn a_day_ends_at_the_next_midnight() {
+        let end = |text| end_of(text, DAY_MS + 5);
+        assert_eq!(
+            [end("1970-01-02"), end("today"), end("1970-01-03 00:00")],
+            [Some(2 * DAY_MS); 3]
+        );
+        assert_eq!(
+            [end("1970-01-02 00:01"), end("soon")],
+            [Some(DAY_MS + 60_000), None]
+        );
+    }
 
     #[test]
     fn every_form_gives_the_same_time() {

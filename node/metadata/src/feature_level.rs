@@ -78,6 +78,9 @@ pub const SETTINGS_LEVEL: u32 = 8;
 /// The level from which an upstream's URL may have a path. Older nodes refuse such a URL.
 pub const UPSTREAM_PATHS_LEVEL: u32 = 8;
 
+/// The level of daily figures, of the records of pullers, logins and source commits, and of READMEs.
+pub const FIGURES_LEVEL: u32 = 8;
+
 crate::plain_kind! {
     /// Keeps the level from rising. The leader raises a hold that is below [`FLOOR`], so this kind must be writable there.
     pub Hold(UpgradeHold) = "upgrade-hold",

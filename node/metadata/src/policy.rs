@@ -4,8 +4,8 @@ mod copies;
 
 use oci::{Digest, RepositoryName, Tag, glob_matches};
 use proto::resource::{
-    Description, ImmutableRule, LastPull, Quota, QuotaBlob, QuotaUsage, Release, ScanResult,
-    ScanSource, ScanStatus,
+    Description, ImmutableRule, LastPull, Quota, QuotaBlob, QuotaUsage, Readme, Release,
+    ScanResult, ScanSource, ScanStatus,
 };
 
 pub use self::copies::repositories_with;
@@ -16,6 +16,8 @@ use crate::view::{MetadataView, ViewError};
 use crate::{key, query, scan};
 
 const DESCRIPTION_MAX_CHARS: usize = 500;
+/// The maximum size of a repository's README.
+pub const README_MAX_BYTES: usize = 64 << 10;
 
 /// Declares a kind of resource whose body contains no secrets, and so needs no redaction.
 #[macro_export]
@@ -88,6 +90,17 @@ plain_kind! {
         if body.text.chars().count() > DESCRIPTION_MAX_CHARS || body.text.contains(char::is_control) {
             return Err(Invalid(format!("the description is too long or contains a control character; use one line of at \
                  most {DESCRIPTION_MAX_CHARS} characters")));
+        }
+        Ok(())
+    }
+}
+plain_kind! {
+    /// READMEs, keyed by repository name. Garbage collection removes a README together with its repository.
+    pub Readmes(Readme) = "readme",
+    const FEATURE_LEVEL: u32 = feature_level::FIGURES_LEVEL;
+    fn validate(_: &str, body: &Readme) -> Result<(), Invalid> {
+        if body.text.len() > README_MAX_BYTES {
+            return Err(Invalid(format!("the README is too long; it may have at most {} KiB", README_MAX_BYTES >> 10)));
         }
         Ok(())
     }

@@ -120,7 +120,11 @@ impl Policies {
             Err(error) => return Err(PolicyError::Unreadable(error)),
             Ok(()) => {
                 if !request.is_sync {
-                    self.note_pull(pull, !request.is_head);
+                    // A HEAD makes a puller too, because a runtime that has the image starts it after a HEAD alone. A
+                    // HEAD with a token to push is part of a push.
+                    let is_pushing = request.is_head && request.is_scoped_for(Action::Push);
+                    let account = request.login.filter(|_| !is_pushing).map(Login::principal);
+                    self.note_pull(pull, account, !request.is_head);
                 }
                 return Ok(());
             }

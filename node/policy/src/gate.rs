@@ -204,7 +204,7 @@ impl Policies {
     pub async fn admit(&self, pull: &Pull<'_>) -> Result<()> {
         self.admit_for(pull, Requester::anybody(&Reference::Digest(pull.digest)))
             .await?;
-        self.note_pull(pull, true);
+        self.note_pull(pull, None, true);
         Ok(())
     }
 
@@ -219,10 +219,11 @@ impl Policies {
         Ok(())
     }
 
-    pub(crate) fn note_pull(&self, pull: &Pull<'_>, is_counted: bool) {
+    pub(crate) fn note_pull(&self, pull: &Pull<'_>, account: Option<&str>, is_counted: bool) {
         self.pulls.note(
             pull.repository,
             pull.digest,
+            account,
             is_counted,
             self.clock.unix_ms(),
         );

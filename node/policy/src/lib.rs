@@ -75,6 +75,8 @@ impl Policies {
         });
         work.background("record pulls", policies.clone().record_pulls(work.clone()));
         work.background("record first pulls", policies.clone().record_first_pulls());
+        let last_pulls = policies.clone().record_last_pulls(work.clone());
+        drop(work.spawn("record last pulls", last_pulls));
         work.background(
             "count quotas",
             policies.clone().resume_counting(work.clone()),
@@ -94,6 +96,11 @@ impl Policies {
     /// Returns true if a scanner is configured on this node.
     pub fn has_scanner(&self) -> bool {
         self.options.get().scanner.is_some()
+    }
+
+    /// Returns the interval at which this node writes its pulls to the log.
+    pub fn pull_interval(&self) -> Duration {
+        self.options.get().pull_interval
     }
 
     /// Returns the image in this registry that holds the scanner's vulnerability database, if one is configured.

@@ -1,5 +1,7 @@
-//! Tracks when each manifest was last pulled. Each node buffers its pulls in memory and writes them to the log in
-//! batches.
+//! Tracks when each manifest was last pulled, and by whom. Each node buffers its pulls in memory and writes them to the
+//! log in batches.
+
+mod records;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -7,9 +9,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use metadata::age::Stamp;
-use metadata::command::{ChangeResources, Command};
+use metadata::command::Command;
 use metadata::log::LogError;
 use metadata::policy::{Pulls, image_name};
+use metadata::pullers::PULLERS_MAX;
 use metadata::pulls::{parts, stamp};
 use metadata::resource::{ABSENT, SINGLETON};
 use metadata::view::{MetadataView, ViewError};
@@ -21,6 +24,7 @@ use proto::resource::LastPull;
 use runtime::{DryRun, Job, Shutdown};
 use tokio::sync::Notify;
 
+use self::records::{Image, Pulled, is_urgent, merged, plan};
 use crate::Policies;
 
 /// Once this many images have buffered pulls, the node writes the pulls to the log without waiting for the next
@@ -30,17 +34,14 @@ const EARLY: usize = 10_000;
 /// while the log is unavailable.
 const PENDING_MAX: usize = 100_000;
 const RETRY: Duration = Duration::from_secs(5);
-/// A pull is written at once if the log has no pull of that image that is newer than this. Retention on another node
-/// could otherwise delete the image before the next interval.
-const RECENT_MS: u64 = 86_400_000;
-/// The pause after such a write, which bounds the number of log entries.
+/// The pause after a write that did not wait for the interval, which bounds the number of log entries.
 const PAUSE: Duration = Duration::from_millis(250);
+/// How long a node that is stopping waits for its last write.
+const LAST_WRITE: Duration = Duration::from_secs(1);
 const BATCH: usize = 1000;
 /// The maximum number of attempts to write a batch. A write is rejected if another node has updated the same counts in
 /// the meantime.
 const ATTEMPTS: usize = 10;
-
-type Image = (RepositoryName, Digest);
 
 metadata::plain_kind! {
     /// The time at which this cluster began to record pulls. This resource is not backed up, because a restored cluster
@@ -56,18 +57,18 @@ pub(crate) fn known_since(
 
 #[derive(Default)]
 pub(crate) struct State {
-    pending: Mutex<HashMap<Image, LastPull>>,
+    pending: Mutex<HashMap<Image, Pulled>>,
     /// The pulls that have left `pending` since the last interval began. A reader whose view is older than their write
     /// would otherwise find them in neither place.
     taken: Mutex<HashMap<Image, LastPull>>,
     is_due: Notify,
-    /// The images whose first pull of this interval has not been compared with the log yet.
+    /// The images with an account's first pull of this interval, which has not been compared with the log yet.
     unchecked: Mutex<Vec<Image>>,
     has_unchecked: Notify,
 }
 
 impl State {
-    fn pending(&self) -> MutexGuard<'_, HashMap<Image, LastPull>> {
+    fn pending(&self) -> MutexGuard<'_, HashMap<Image, Pulled>> {
         self.pending.lock()
     }
 
@@ -77,6 +78,7 @@ impl State {
         &self,
         repository: &RepositoryName,
         digest: Digest,
+        account: Option<&str>,
         is_counted: bool,
         unix_ms: u64,
     ) {
@@ -85,7 +87,12 @@ impl State {
             count: is_counted.into(),
             log_time_ms: None,
         };
-        if self.add((repository.clone(), digest), pull) && is_counted {
+        if self.add(
+            (repository.clone(), digest),
+            pull,
+            account.map(|name| (name, unix_ms)),
+        ) && is_counted
+        {
             let mut unchecked = self.unchecked.lock();
             if unchecked.len() < PENDING_MAX {
                 unchecked.push((repository.clone(), digest));
@@ -95,7 +102,7 @@ impl State {
     }
 
     /// Removes the pulls of the images in `only`, or of all images, from the buffer so that they can be written.
-    fn take(&self, only: Option<Vec<Image>>) -> Vec<(Image, LastPull)> {
+    fn take(&self, only: Option<Vec<Image>>) -> Vec<(Image, Pulled)> {
         let (mut pending, mut taken) = (self.pending(), self.taken.lock());
         let pulled = match only {
             Some(images) => Vec::from_iter(
@@ -108,14 +115,19 @@ impl State {
                 Vec::from_iter(std::mem::take(&mut *pending))
             }
         };
-        taken.extend(pulled.iter().cloned());
+        taken.extend(
+            pulled
+                .iter()
+                .map(|(image, pulled)| (image.clone(), pulled.last)),
+        );
         pulled
     }
 
     /// Returns pulls to the buffer after a failed write.
-    fn put_back(&self, pulled: &[(Image, LastPull)]) {
+    fn put_back(&self, pulled: &[(Image, Pulled)]) {
         for (image, pull) in pulled {
-            self.add(image.clone(), *pull);
+            let accounts = pull.accounts.iter().map(|(name, ms)| (name.as_str(), *ms));
+            self.add(image.clone(), pull.last, accounts);
             self.taken.lock().remove(image);
         }
     }
@@ -128,59 +140,39 @@ impl State {
             .filter(|taken| stored.count == 0 || stored.unix_ms < taken.unix_ms);
         unwritten
             .into_iter()
-            .chain(pending.get(image))
+            .chain(pending.get(image).map(|pulled| &pulled.last))
             .copied()
             .fold(stored, merged)
     }
 
-    /// Returns true if the buffer had no counted pull of the image before.
-    fn add(&self, image: Image, pull: LastPull) -> bool {
+    /// Returns true if the buffer had no counted pull of the image before, or none by one of these accounts.
+    fn add<'a>(
+        &self,
+        image: Image,
+        pull: LastPull,
+        accounts: impl IntoIterator<Item = (&'a str, u64)>,
+    ) -> bool {
         let mut pending = self.pending();
-        if let Some(known) = pending.get_mut(&image) {
-            return std::mem::replace(known, merged(*known, pull)).count == 0;
-        } else if pending.len() < PENDING_MAX {
-            pending.insert(image, pull);
-            if pending.len() == EARLY {
-                self.is_due.notify_one();
+        if pending.len() >= PENDING_MAX && !pending.contains_key(&image) {
+            return true;
+        }
+        let count = pending.len();
+        let known = pending.entry(image).or_default();
+        let mut is_new = known.last.count == 0;
+        known.last = merged(known.last, pull);
+        for (account, unix_ms) in accounts {
+            if known.accounts.len() < PULLERS_MAX
+                && known.accounts.iter().all(|(name, _)| name != account)
+            {
+                known.accounts.push((account.to_owned(), unix_ms));
+                is_new = true;
             }
         }
-        true
-    }
-}
-
-fn merged(one: LastPull, other: LastPull) -> LastPull {
-    LastPull {
-        unix_ms: one.unix_ms.max(other.unix_ms),
-        count: one.count.saturating_add(other.count),
-        log_time_ms: one.log_time_ms.max(other.log_time_ms),
-    }
-}
-
-fn plan(view: &dyn MetadataView, pulled: &[(Image, LastPull)]) -> Result<ChangeResources> {
-    let (mut change, log_time_ms) = (ChangeResources::default(), Some(query::time(view)?.0.0));
-    for ((repository, digest), pull) in pulled {
-        // Skip manifests that no longer exist. A pull record is only deleted together with its manifest, so a record
-        // written now would stay forever.
-        if query::manifest(view, repository, digest)?.is_some() {
-            let name = image_name(repository, digest);
-            let (known, revision) = resource::get::<Pulls>(view, &name)?
-                .map_or((LastPull::default(), ABSENT), |stored| {
-                    (stored.body, stored.revision)
-                });
-            change.puts.push(resource::put_command::<Pulls>(
-                &name,
-                merged(
-                    known,
-                    LastPull {
-                        log_time_ms,
-                        ..*pull
-                    },
-                ),
-                Some(revision),
-            )?);
+        if count < EARLY && pending.len() == EARLY {
+            self.is_due.notify_one();
         }
+        is_new
     }
-    Ok(change)
 }
 
 impl Policies {
@@ -237,19 +229,17 @@ impl Policies {
         }
     }
 
-    /// Writes the pulls of images that were not in use, without waiting for the interval.
+    /// Writes the pulls of images that were not in use, or that have a new puller, without waiting for the interval.
     pub(crate) async fn record_first_pulls(self: Arc<Self>) {
         loop {
             self.pulls.has_unchecked.notified().await;
             let images = std::mem::take(&mut *self.pulls.unchecked.lock());
-            let recent_ms = self.clock.unix_ms().saturating_sub(RECENT_MS);
+            let (policies, now_ms) = (self.clone(), self.clock.unix_ms());
             let idle = self.local.scan(move |view| {
                 let mut idle = Vec::new();
                 for image in images {
-                    let known = resource::get::<Pulls>(view, &image_name(&image.0, &image.1))?;
-                    if known
-                        .is_none_or(|known| known.body.count == 0 || known.body.unix_ms < recent_ms)
-                    {
+                    let pulled = policies.pulls.pending().get(&image).cloned();
+                    if is_urgent(view, &image, &pulled.unwrap_or_default(), now_ms)? {
                         idle.push(image);
                     }
                 }
@@ -263,6 +253,12 @@ impl Policies {
             }
             tokio::time::sleep(PAUSE).await;
         }
+    }
+
+    /// Writes the buffered pulls when the node stops, so that a restart does not lose them.
+    pub(crate) async fn record_last_pulls(self: Arc<Self>, work: Shutdown) {
+        work.token().cancelled().await;
+        drop(tokio::time::timeout(LAST_WRITE, self.record_pending(None)).await);
     }
 
     /// Writes the buffered pulls of the images in `only`, or of all images.
@@ -298,7 +294,7 @@ impl Policies {
         Ok(stamp(now))
     }
 
-    async fn record(&self, pulled: &[(Image, LastPull)]) -> Result<()> {
+    async fn record(&self, pulled: &[(Image, Pulled)]) -> Result<()> {
         self.pulls_known_since().await?;
         for attempt in 1..=ATTEMPTS {
             let mut change = self.local.look(|view| Ok(plan(view, pulled)))??;
@@ -333,13 +329,13 @@ mod tests {
         let (state, name) = (State::default(), RepositoryName::parse("app").unwrap());
         let image = (name, Images::digest("image"));
         let count = |stored| state.complete(&image, stored).count;
-        state.note(&image.0, image.1, true, 7);
+        state.note(&image.0, image.1, None, true, 7);
         assert_eq!(count(LastPull::default()), 1);
         let failed = state.take(None);
         assert_eq!(count(LastPull::default()), 1);
         state.put_back(&failed);
         assert_eq!(count(LastPull::default()), 1);
-        let written = state.take(Some(vec![image.clone()]))[0].1;
+        let written = state.take(Some(vec![image.clone()]))[0].1.last;
         assert_eq!([count(LastPull::default()), count(written)], [1, 1]);
     }
 }

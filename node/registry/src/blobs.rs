@@ -308,21 +308,6 @@ impl Registry {
         Ok(present.is_empty() || self.is_last_copy_damaged(&info, &present).await)
     }
 
-    /// Returns true if any blob of this manifest is unreadable, as [`Registry::is_unreadable`] defines it.
-    pub async fn has_unreadable_blob(
-        &self,
-        repository: &RepositoryName,
-        manifest: &Digest,
-    ) -> Result<bool> {
-        let references = self.look(|view| query::references(view, repository, manifest))?;
-        for blob in references.value.unwrap_or_default().blobs {
-            if self.is_unreadable(&blob).await? {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
     /// The holders that this node can use now. Without a quorum it may be the one that is cut off, so it goes by the state alone.
     pub(crate) fn present_holders(
         &self,

@@ -68,6 +68,11 @@ pub enum RegistryError {
     /// Blobs or manifests named by a manifest are not in the repository.
     #[error("the manifest references content that is not in the repository")]
     ReferencesUnknown(Vec<Digest>),
+    /// A pushed manifest references a blob of which no intact copy is left.
+    #[error(
+        "the layer {0} is lost or damaged in the registry; upload it again, and then push the manifest"
+    )]
+    ReferenceDamaged(Digest),
     /// A descriptor claims a wrong size.
     #[error("the size of {digest} is {actual_bytes} bytes, but the manifest says {claimed_bytes}")]
     ReferenceSizeInvalid {

@@ -44,6 +44,7 @@ mod append;
 mod attachments;
 mod backup;
 pub mod blobs;
+mod broken;
 mod buffering;
 mod confirmed;
 mod consistency;

@@ -220,6 +220,9 @@ impl Registry {
                 source_time,
             };
             registry.keep_attachments(&caller, &mut command).await?;
+            registry
+                .require_intact(std::slice::from_ref(&command))
+                .await?;
             let revision = registry
                 .commit_put(&caller, &reference, command, left)
                 .await?;
@@ -270,8 +273,9 @@ impl Registry {
     /// Has the copies made that the blobs of these manifests lack, and waits for as long as they progress.
     ///
     /// # Errors
-    /// `ContentUnavailable` without a source, `NodesDown`, or `TooFewCopies` when they stall.
+    /// `ReferenceDamaged`, `ContentUnavailable` without a source, `NodesDown`, or `TooFewCopies` when they stall.
     pub async fn complete_copies(&self, manifests: &[PutManifest]) -> Result<()> {
+        self.require_intact(manifests).await?;
         let made = self.replication.complete_copies(blobs_of(manifests));
         made.await.map_err(not_copied)
     }

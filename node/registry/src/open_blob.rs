@@ -315,6 +315,7 @@ impl OpenBlob {
                 }
             }
         }
+        let _wait = runtime::Awaited::Peer.begin();
         match &self.source {
             BlobSource::Remote(reader) => match self.range_end {
                 Some(end) => reader.read_range(offset..end, limit_bytes).await,
@@ -359,6 +360,7 @@ impl Registry {
     async fn remote(&self, info: &BlobInfo, holders: &[NodeId]) -> Result<BlobSource> {
         let me = self.log.node_id();
         let others = holders.iter().copied().filter(|node| *node != me).collect();
+        let _wait = runtime::Awaited::Peer.begin();
         let reader = self
             .replication
             .open_remote(&info.digest, info.size_bytes, others)

@@ -159,6 +159,7 @@ impl Registry {
 
     async fn ask(&self, owner: NodeId, request: UploadRequest) -> Result<UploadAnswer> {
         hit("proxy_before_send")?;
+        let _wait = runtime::Awaited::Peer.begin();
         self.peers.upload(owner, request).await.map_err(|error| match error {
             PeerError::BodyInterrupted => RegistryError::BodyInterrupted,
             error @ (PeerError::Unreachable { .. }
@@ -271,6 +272,7 @@ fn refusal(error: RegistryError) -> UploadAnswer {
         | RegistryError::ManifestInvalid(_)
         | RegistryError::ManifestTooLarge { .. }
         | RegistryError::ReferencesUnknown(_)
+        | RegistryError::ReferenceDamaged(_)
         | RegistryError::ReferenceSizeInvalid { .. }
         | RegistryError::BlobReferenced { .. }
         | RegistryError::PreconditionFailed { .. }

@@ -43,6 +43,7 @@ impl Replication {
         self: &Arc<Self>,
         blobs: BTreeSet<(RepositoryName, Digest)>,
     ) -> Result<(), ReplicationError> {
+        let _wait = runtime::Awaited::Peer.begin();
         // Progress on any blob resets the timeout for all blobs, because on a slow link one transfer may have to wait
         // for another.
         let progress = &watch::Sender::new(());

@@ -18,6 +18,9 @@ pub trait Carried: Unpin + Send + 'static {
     /// Sees the length of each frame.
     fn count(&mut self, _bytes: usize) {}
 
+    /// Sees whether each poll of the body had to wait.
+    fn polled(&mut self, _is_pending: bool) {}
+
     /// Sees the error that ends the body.
     fn fail(&mut self, _error: &axum::Error) {}
 }
@@ -60,6 +63,7 @@ impl<C: Carried> HttpBody for Carrying<C> {
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let Carrying { body, carried } = &mut *self;
         let polled = carried.around(|| Pin::new(body).poll_frame(context));
+        carried.polled(polled.is_pending());
         match &polled {
             Poll::Ready(Some(Ok(frame))) => carried.count(frame.data_ref().map_or(0, Bytes::len)),
             Poll::Ready(Some(Err(error))) => carried.fail(error),

@@ -289,7 +289,7 @@ fn status_and_code(error: &RegistryError) -> (StatusCode, ErrorCode) {
         RegistryError::ManifestTooLarge { .. } => {
             (StatusCode::PAYLOAD_TOO_LARGE, ErrorCode::ManifestInvalid)
         }
-        RegistryError::ReferencesUnknown(_) => {
+        RegistryError::ReferencesUnknown(_) | RegistryError::ReferenceDamaged(_) => {
             (StatusCode::BAD_REQUEST, ErrorCode::ManifestBlobUnknown)
         }
         RegistryError::BlobReferenced { .. } => (StatusCode::METHOD_NOT_ALLOWED, ErrorCode::Denied),
@@ -371,6 +371,7 @@ impl From<RegistryError> for HttpError {
         match error {
             RegistryError::BlobUnknown(digest)
             | RegistryError::BlobLost(digest)
+            | RegistryError::ReferenceDamaged(digest)
             | RegistryError::ReferenceSizeInvalid { digest, .. } => {
                 answer.detail(json!({ "digest": digest.to_string() }))
             }

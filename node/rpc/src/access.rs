@@ -207,10 +207,12 @@ impl Access for AccessService {
     }
 
     async fn who_am_i(&self, request: Request<wire::WhoAmIRequest>) -> Reply<wire::WhoAmIReply> {
-        let (_, who, _) = open(&self.admin, request)?;
+        let (admin, who, _) = open(&self.admin, request)?;
         let cluster = log::read(&*self.raft, query::cluster).map_err(|error| of_view(&error))?;
+        let quotas = admin.own_quotas(&who).map_err(super::status::of_admin)?;
         reply(who.describe().map(|caller| wire::WhoAmIReply {
             feature_level: cluster.map_or(0, |cluster| cluster.feature_level),
+            quotas,
             ..caller
         }))
     }

@@ -55,7 +55,8 @@ impl Audit for AuditService {
             action: wanted.action,
             target: wanted.target,
             since_unix_ms: wanted.since_unix_ms,
-            hides_scanner: false,
+            until_unix_ms: wanted.until_unix_ms,
+            ..EventFilter::default()
         };
         let before = Some(wanted.before).filter(|before| *before > 0);
         let page = admin

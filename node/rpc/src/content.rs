@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use admin::catalog::{Catalog, Query, TagOrder};
+use admin::catalog::{Accuracy, Catalog, Query, TagOrder};
 use proto::admin as wire;
 use proto::admin::content_server::Content;
 use proto::servers::{self, Handlers};
@@ -44,9 +44,21 @@ impl Content for ContentService {
 
     async fn usage(&self, request: Request<wire::UsageRequest>) -> Reply<wire::UsageReport> {
         let (catalog, who, wanted) = open(&self.0, request)?;
+        let (pattern, limit) = (&wanted.pattern, wanted.limit as usize);
+        reply(if wanted.by_team {
+            catalog
+                .usage_by_team(&who, pattern, (limit, wanted.days), Accuracy::Exact)
+                .await
+        } else {
+            catalog.usage(&who, pattern, limit).await
+        })
+    }
+
+    async fn get_activity(&self, request: Request<wire::ActivityRequest>) -> Reply<wire::Activity> {
+        let (catalog, who, wanted) = open(&self.0, request)?;
         reply(
             catalog
-                .usage(&who, &wanted.pattern, wanted.limit as usize)
+                .activity(&who, &wanted.repository, wanted.days)
                 .await,
         )
     }

@@ -17,6 +17,7 @@ mod fill;
 mod gc;
 mod heal;
 mod health;
+mod images;
 mod maintenance;
 mod members;
 mod peers;
@@ -85,6 +86,7 @@ impl Adapters {
             access::service(services.admin.clone(), raft),
             audit::service(services.admin.clone()),
             content::service(services.catalog.clone()),
+            images::service(services.catalog.clone()),
             edge::service(self.registry.clone(), self.cache),
             events::service(services.admin.clone()),
             gc::service(services, self.registry, self.members),

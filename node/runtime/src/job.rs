@@ -23,6 +23,8 @@ const RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_
 /// How long a job may keep failing before it is reported as failing. This is longer than an election or the restart of
 /// a remote service.
 const TOLERANCE: Duration = Duration::from_secs(60);
+/// How long a [`Job::fleeting`] is listed after its last failure.
+const FLEETING_MS: u64 = 15 * 60_000;
 const ERROR_MAX_CHARS: usize = 600;
 
 /// The status of a job on one node. Times are in Unix milliseconds.
@@ -56,6 +58,7 @@ struct State {
     tolerated_until: Option<Instant>,
     is_standing_by: bool,
     is_advisory: bool,
+    is_fleeting: bool,
     has_advanced: bool,
     pulse: Pulse,
     clock: Clock,
@@ -63,6 +66,13 @@ struct State {
 }
 
 impl State {
+    fn is_listed(&self) -> bool {
+        let is_old =
+            |(failed_ms, _): &(u64, String)| self.clock.unix_ms() >= failed_ms + FLEETING_MS;
+        let is_over = self.is_fleeting && self.status.last_error.as_ref().is_some_and(is_old);
+        !self.is_standing_by && !is_over
+    }
+
     fn backlogs(&self) -> Vec<Backlog> {
         let all = self.backlogs.iter();
         all.map(|(work, estimator)| estimator.backlog(work, self.clock.unix_ms()))
@@ -101,7 +111,7 @@ impl Jobs {
     pub fn list(&self) -> Vec<JobStatus> {
         let status = |job: Arc<Mutex<State>>| {
             let state = job.lock();
-            (!state.is_standing_by).then(|| JobStatus {
+            state.is_listed().then(|| JobStatus {
                 is_failing: state
                     .tolerated_until
                     .is_some_and(|until| until <= Instant::now() && !state.is_advisory),
@@ -300,6 +310,14 @@ impl Job {
     #[must_use]
     pub fn advisory(self, is_advisory: bool) -> Job {
         self.state().is_advisory = is_advisory;
+        self
+    }
+
+    /// Lists the job only for 15 minutes after each failure. Use this if clients cause the work, because no further
+    /// request may come that would show that the failure has ended.
+    #[must_use]
+    pub fn fleeting(self) -> Job {
+        self.state().is_fleeting = true;
         self
     }
 

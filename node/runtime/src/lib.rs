@@ -30,6 +30,7 @@ mod task;
 mod time;
 pub mod trace;
 mod turns;
+mod waits;
 
 pub use backlog::Backlog;
 pub use backoff::Backoff;
@@ -52,3 +53,4 @@ pub use supervise::{supervise, try_supervise};
 pub use task::{Task, detached};
 pub use time::{Age, now};
 pub use turns::Turns;
+pub use waits::{Awaited, Wait, Waits};

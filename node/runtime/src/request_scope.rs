@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use tracing::{Instrument as _, Span};
 
-use crate::DryRun;
 use crate::trace::TraceContext;
+use crate::{DryRun, Waits};
 
 /// The header with the id of a request, in HTTP and between the nodes.
 pub const REQUEST_ID_HEADER: &str = "x-request-id";
@@ -27,6 +27,7 @@ pub struct RequestScope {
     span: Span,
     trace: Option<Arc<TraceContext>>,
     operator: Option<Arc<str>>,
+    waits: Arc<Waits>,
 }
 
 impl RequestScope {
@@ -53,6 +54,7 @@ impl RequestScope {
             span: tracing::error_span!("request", request_id = &*id, trace_id),
             trace: trace.cloned().map(Arc::new),
             operator: None,
+            waits: Arc::default(),
             id,
         }
     }
@@ -91,6 +93,16 @@ impl RequestScope {
     /// The request that the running code belongs to; none for work that no request asked for.
     pub fn current() -> Option<RequestScope> {
         CURRENT.try_with(Clone::clone).ok().flatten()
+    }
+
+    /// Returns the time that the request has waited so far.
+    pub fn waits(&self) -> &Arc<Waits> {
+        &self.waits
+    }
+
+    pub(crate) fn current_waits() -> Option<Arc<Waits>> {
+        let waits = CURRENT.try_with(|scope| Some(scope.as_ref()?.waits.clone()));
+        waits.ok().flatten()
     }
 
     /// Names the request.

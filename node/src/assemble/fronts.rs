@@ -27,7 +27,7 @@ use crate::http::{
     self, Front, FrontOptions, HttpListener, HttpServer, Https, Locations, Probes, ServeOptions,
     Site, WebServices,
 };
-use crate::metrics::Collector;
+use crate::metrics::{Collector, LastCheck};
 use crate::services::certificates::Keeper;
 use crate::services::checks::Checks;
 use crate::services::disks::Disks;
@@ -55,6 +55,7 @@ pub(crate) struct Parts<'a> {
     pub(crate) requests: admin::requests::RecentRequests,
     pub(crate) monitor: &'a Arc<crate::services::monitor::Monitor>,
     pub(crate) proxies: http::Proxies,
+    pub(crate) health: Arc<LastCheck>,
 }
 
 pub(crate) fn proxies(config: &Config) -> http::Proxies {
@@ -128,6 +129,7 @@ impl Parts<'_> {
             disks: self.disks(),
             credentials: self.keeper.credentials().clone(),
             tls: self.security.tls.clone(),
+            health: self.health.clone(),
         }
     }
 }
@@ -163,7 +165,7 @@ pub(crate) fn services(
         stop: work.token(),
     };
     let (admin, cache) = (&parts.security.admin, &parts.remotes.cache);
-    let shared = Arc::new(admin_services(parts, &nodes));
+    let shared = Arc::new(admin_services(parts, &nodes, work));
     let region = config.raw.node.region.clone();
     let authority = parts.security.authority_fingerprint();
     let backup = BackupFront::new(admin.clone(), registry.clone(), raft.clone());
@@ -197,7 +199,7 @@ pub(crate) fn services(
     (services, (web, WebCalls::new(calls, nodes.members())))
 }
 
-fn admin_services(parts: &Parts<'_>, nodes: &AdminParts) -> admin::Services {
+fn admin_services(parts: &Parts<'_>, nodes: &AdminParts, work: &Shutdown) -> admin::Services {
     let registry = parts.registry;
     let (admin, cache) = (&parts.security.admin, &parts.remotes.cache);
     let policies = parts.remotes.policies.clone();
@@ -207,10 +209,10 @@ fn admin_services(parts: &Parts<'_>, nodes: &AdminParts) -> admin::Services {
         cache.clone(),
         policies.clone(),
     );
-    admin::Services {
+    let services = admin::Services {
         admin: admin.clone(),
         catalog: Catalog::new(admin.clone(), registry.clone())
-            .with_policies(policies)
+            .with_policies(policies.clone())
             .with_cache(cache.clone())
             .with_nodes(Arc::new(nodes.clone())),
         remotes: admin::Remotes::new(admin.clone(), cache.clone()),
@@ -218,7 +220,15 @@ fn admin_services(parts: &Parts<'_>, nodes: &AdminParts) -> admin::Services {
         gc: GarbageCollection::new(admin.clone(), registry.clone(), Arc::new(nodes.clone())),
         snapshots: Snapshots::new(admin.clone(), registry.clone()).with_cache(cache.clone()),
         governance,
-    }
+    };
+    services
+        .catalog
+        .start_jobs(Arc::new(nodes.clone()), policies);
+    work.background(
+        "check health for scrapes",
+        parts.health.clone().run(services.cluster.clone()),
+    );
+    services
 }
 
 /// Returns a future that runs the HTTP server until `web.stop` is cancelled.

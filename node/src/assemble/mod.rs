@@ -215,7 +215,7 @@ impl Node {
         let socket = LocalSocket::open(config, loopback)?;
         let credentials = credentials::of(config, &disk.directory.disk_id()).await?;
         let credentials = credentials.over(host.network());
-        let dialer = Dialer::live(&credentials);
+        let (dialer, clients) = (Dialer::live(&credentials), Clients::default());
         let work = Shutdown::with_clock(host.clock());
         let raft = open_raft(config, &disk, &credentials, &work).await?;
         let stores = disk.stores;
@@ -224,7 +224,6 @@ impl Node {
         let (live, admin) = (&security.live, &security.admin);
         crate::services::backups::start(live, loopback, admin, &credentials);
         let keeper = serve_credentials(config, &raft, &credentials, socket, &work);
-        let clients = Clients::default();
         let upper = floors::start(live, &raft, &stores.blobs, &dialer, &clients, &work)?;
         let remotes = remotes::start(config, &raft, &upper, &security, &dialer, &work)?;
         let bucket = upper.bucket.as_ref().map(|(_, bucket)| bucket.clone());
@@ -246,6 +245,7 @@ impl Node {
             remotes: &remotes,
             bucket: &bucket,
             requests: Default::default(),
+            health: Arc::default(),
             proxies: fronts::proxies(config),
         };
         let collector = parts.collector(&work);

@@ -202,7 +202,7 @@ impl Watched {
                         .await
                         .map_err(|error| error.to_string())?;
                     let is_asked = hangup.borrow_and_update().has_changed();
-                    if is_asked || (now == seen && now != self.loaded) {
+                    if is_asked || (now == seen && (now != self.loaded || outcome.is_err())) {
                         self.loaded.clone_from(&now);
                         let reloading =
                             runtime::blocking(move || reload().map_err(|error| error.to_string()));

@@ -24,10 +24,7 @@ pub(crate) struct Reporter {
 
 impl Reporter {
     pub(super) fn own_requests(&self, wanted: &ListRequestsRequest) -> RequestList {
-        RequestList {
-            requests: self.requests.list(wanted),
-            unreachable_nodes: Vec::new(),
-        }
+        self.requests.reply(wanted)
     }
 }
 

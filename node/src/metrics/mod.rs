@@ -5,6 +5,7 @@
 //! have repository names in their labels, and their numbers of series are limited.
 
 mod heal;
+mod health;
 mod jobs;
 mod page;
 mod quotas;
@@ -26,6 +27,7 @@ use runtime::Shutdown;
 use trust::{Credentials, LiveCredentials};
 
 use self::heal::{broken_images, repair, scrub};
+pub(crate) use self::health::LastCheck;
 use self::page::Page;
 use crate::config::compared::Compared;
 use crate::services::certificates;
@@ -41,6 +43,7 @@ pub(crate) struct Collector {
     pub(crate) disks: Disks,
     pub(crate) credentials: LiveCredentials,
     pub(crate) tls: Option<Arc<tls::Tls>>,
+    pub(crate) health: Arc<LastCheck>,
 }
 
 impl Collector {
@@ -55,6 +58,8 @@ impl Collector {
             version,
         );
         consensus(&mut page, &self.raft);
+        self.health
+            .add(&mut page, log::MetadataLog::is_leader(&*self.raft));
         settings(&mut page, &self.checks.compared_settings);
         obstacles(&mut page, &self.checks.monitor.replication.obstacles());
         expiries(
@@ -153,7 +158,7 @@ fn webhooks(page: &mut Page, raft: &RaftNode) -> Result<(), String> {
     let series = |value: fn(&WebhookStatus) -> u64| {
         all.iter().map(move |one| ([one.name.clone()], value(one)))
     };
-    let help = "Events that a webhook has not processed yet.";
+    let help = "Events that a webhook wants and has not received yet.";
     page.gauges(
         "argosy_webhook_backlog_events",
         help,

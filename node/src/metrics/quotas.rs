@@ -2,9 +2,10 @@
 
 use std::cmp::Reverse;
 
-use admin::QuotaUse;
+use admin::quotas;
 use consensus::RaftNode;
 use metadata::log;
+use proto::admin::QuotaUse;
 
 use super::page::Page;
 
@@ -12,11 +13,14 @@ use super::page::Page;
 const QUOTAS_MAX: usize = 1000;
 
 pub(super) fn add(page: &mut Page, raft: &RaftNode) -> Result<(), String> {
-    let mut quotas = log::read(raft, QuotaUse::all).map_err(|error| error.to_string())?;
+    let mut quotas = log::read(raft, quotas::all).map_err(|error| error.to_string())?;
     page.gauge(
         "argosy_quotas_nearly_full",
         "Quotas of which at least 90% is used.",
-        quotas.iter().filter(|one| one.is_nearly_full()).count(),
+        quotas
+            .iter()
+            .filter(|one| quotas::is_nearly_full(one))
+            .count(),
     );
     // Keep the fullest quotas if there are too many.
     quotas.sort_by_key(|one| {

@@ -256,6 +256,7 @@ impl Checks {
             .iter()
             .chain(&ldap)
             .chain(&refused)
+            .chain(&self.live.get().secret_warning())
             .chain(&self.config_warnings)
             .chain(&address)
             .chain(&self.expiry_warnings())

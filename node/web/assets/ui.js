@@ -77,7 +77,7 @@ function sortBy(heading) {
 // Makes tables sortable by column, unless the list has several pages: sorting only one page would mislead.
 function offerSorting() {
   if (document.querySelector("a[rel=next]") || /[?&](after|before|skip)=/.test(location.search)) return;
-  for (const table of document.querySelectorAll("table:not(#live table)")) {
+  for (const table of document.querySelectorAll("table:not(#live table, .readme table, .plot table, #layers)")) {
     if (!table.tHead || table.tBodies[0].rows.length < 2 || table.querySelector("[rowspan], [colspan]")) continue;
     for (const heading of table.tHead.querySelectorAll("th:not(:has(.hidden), :empty)")) {
       const button = Object.assign(document.createElement("button"), { type: "button", className: "sort" });

@@ -9,11 +9,12 @@ use metadata::log::{self, LogError, MetadataLog};
 use metadata::query;
 use metadata::resource::{self, Invalid, Stored};
 use metadata::view::{MetadataView, ViewError};
-use proto::resource::{Webhook, WebhookProgress};
+use proto::resource::{Webhook, WebhookDelivery, WebhookProgress};
 use runtime::Age as _;
 use runtime::{Clock, Job, Shutdown};
 use tokio::time::Instant;
 
+use crate::backlog::Backlog;
 use crate::endpoint::{DeliveryError, Endpoint};
 use crate::envelope::{Format, Message, Source};
 use crate::hosts::AllowedHosts;
@@ -29,6 +30,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// The time between two chat messages. Slack accepts about one a second.
 const CHAT_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_WAIT: Duration = Duration::from_secs(10);
+const DELIVERIES_KEPT: usize = 20;
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
@@ -66,6 +68,7 @@ impl Dispatcher {
                 dispatcher: self.clone(),
                 webhook,
                 endpoint: None,
+                backlog: Backlog::default(),
                 quiet_until: Instant::now(),
                 clock: tasks.clock().clone(),
             }
@@ -79,6 +82,7 @@ struct Worker {
     dispatcher: Dispatcher,
     webhook: Stored<Webhook>,
     endpoint: Option<Endpoint>,
+    backlog: Backlog,
     /// No message is sent before this time.
     quiet_until: Instant,
     clock: Clock,
@@ -119,11 +123,11 @@ impl Worker {
             mut progress,
             messages,
             end,
-        }) = log::read(&*log, |view| self.batch(view, format))?
+        }) = self.batch(format).await?
         else {
             return Ok(());
         };
-        if end == stored.body.cursor {
+        if end == stored.body.cursor && progress.failures == 0 {
             event::wait(&*log, end, runtime::now() + IDLE_WAIT).await;
             return Ok(());
         }
@@ -135,9 +139,13 @@ impl Worker {
         } else {
             Err(DeliveryError::HostNotAllowed)
         };
-        if let Err(error) = &outcome {
-            (progress.failures, progress.last_error) = (progress.failures + 1, error.to_string());
-        }
+        // A webhook with nothing left to deliver no longer counts as failing.
+        (progress.failures, progress.last_error) = match &outcome {
+            Ok(()) => (0, String::new()),
+            Err(error) => (progress.failures + 1, error.to_string()),
+        };
+        progress.waiting = self.backlog.after(progress.cursor).len() as u64;
+        progress.counted_through = self.backlog.checked_through();
         // If the write is rejected, another leader has updated the progress first. The next step reads that progress.
         let put = resource::put::<Progress>(&stored.name, progress, Some(stored.revision))?;
         log.propose(put, "", runtime::now() + COMMIT_TIMEOUT)
@@ -147,28 +155,59 @@ impl Worker {
 
     /// Returns the next batch to deliver. Returns `None` if the webhook is paused, or was replaced or removed, which
     /// this worker may see because it is not stopped immediately after such a change.
-    fn batch(&self, view: &dyn MetadataView, format: Format) -> Result<Option<Batch>, ViewError> {
+    async fn batch(&mut self, format: Format) -> Result<Option<Batch>, ViewError> {
+        let log = self.dispatcher.log.clone();
+        let Some(stored) = log::read(&*log, |view| self.progress(view))? else {
+            return Ok(None);
+        };
+        let mut progress = stored.body.clone();
+        loop {
+            let read = log::read(&*log, |view| {
+                let is_complete = self
+                    .backlog
+                    .update(view, &self.webhook.body, &mut progress)?;
+                is_complete
+                    .then(|| self.messages(view, format, progress.cursor))
+                    .transpose()
+            });
+            if let Some(messages) = read? {
+                let following = self.backlog.after(progress.cursor).nth(BATCH_EVENTS);
+                return Ok(Some(Batch {
+                    stored,
+                    progress,
+                    messages,
+                    end: following.map_or(self.backlog.checked_through(), |next| next - 1),
+                }));
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    fn progress(
+        &self,
+        view: &dyn MetadataView,
+    ) -> Result<Option<Stored<WebhookProgress>>, ViewError> {
         let current = resource::get::<Webhooks>(view, &self.webhook.name)?;
         if current.is_none_or(|current| current.revision != self.webhook.revision)
             || kinds::is_paused(view, &self.webhook.name)?
         {
             return Ok(None);
         }
-        let Some(stored) = resource::get::<Progress>(view, &self.webhook.name)? else {
-            return Ok(None);
-        };
-        let (webhook, chain, mut progress) =
-            (&self.webhook.body, event::chain(view)?, stored.body.clone());
-        let oldest = chain
-            .removed
-            .max(chain.last - kinds::backlog(webhook, &progress, chain.last));
-        progress.dropped += oldest.saturating_sub(progress.cursor);
-        progress.cursor = progress.cursor.max(oldest);
-        let mut selected = event::after(view, progress.cursor, BATCH_EVENTS, |event| {
-            kinds::wants(view, webhook, event) && format.can_express(event)
-        })?;
-        if !webhook.team.is_empty() {
-            selected.events.iter_mut().for_each(event::hide_source);
+        resource::get::<Progress>(view, &self.webhook.name)
+    }
+
+    fn messages(
+        &self,
+        view: &dyn MetadataView,
+        format: Format,
+        cursor: u64,
+    ) -> Result<Vec<Message>, ViewError> {
+        let mut events = Vec::new();
+        for sequence in self.backlog.after(cursor).take(BATCH_EVENTS) {
+            events.extend(event::get(view, sequence)?);
+        }
+        if !self.webhook.body.team.is_empty() {
+            events.iter_mut().for_each(event::hide_source);
         }
         let cluster_id = query::cluster(view)?
             .map(|cluster| cluster.cluster_id)
@@ -177,16 +216,10 @@ impl Worker {
             cluster_id: &cluster_id,
             origin: &self.dispatcher.origin,
         };
-        let messages = selected
-            .events
+        events
             .iter()
-            .map(|event| format.message(view, &source, event));
-        Ok(Some(Batch {
-            stored,
-            progress,
-            messages: messages.collect::<Result<_, _>>()?,
-            end: selected.cursor,
-        }))
+            .map(|event| format.message(view, &source, event))
+            .collect()
     }
 
     async fn deliver(
@@ -216,9 +249,19 @@ impl Worker {
                 }
                 _ => {}
             }
+            let status = posted
+                .as_ref()
+                .map_or_else(DeliveryError::status, |status| Some(*status));
+            let delivery = WebhookDelivery {
+                unix_ms: now_ms,
+                status: status.map_or(0, |status| status.as_u16().into()),
+                sequence: message.sequence,
+            };
+            progress.deliveries.truncate(DELIVERIES_KEPT - 1);
+            progress.deliveries.insert(0, delivery);
             posted?;
             progress.delivered += 1;
-            (progress.failures, progress.last_error) = (0, String::new());
+            progress.failures = 0;
             progress.last_success_unix_ms = Some(self.clock.unix_ms());
         }
         progress.cursor = end;

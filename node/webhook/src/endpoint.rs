@@ -57,6 +57,16 @@ pub enum DeliveryError {
     View(#[from] ViewError),
 }
 
+impl DeliveryError {
+    /// Returns the status of the response, if there was one.
+    pub(crate) fn status(&self) -> Option<StatusCode> {
+        match self {
+            DeliveryError::Status(status) | DeliveryError::RetryAfter(status, _) => Some(*status),
+            _ => None,
+        }
+    }
+}
+
 impl From<reqwest::Error> for DeliveryError {
     fn from(error: reqwest::Error) -> DeliveryError {
         DeliveryError::Transport(trust::web::describe(&error.without_url()))
@@ -159,7 +169,11 @@ impl Endpoint {
         })
     }
 
-    pub(crate) async fn post(&self, message: &Message, now_ms: u64) -> Result<(), DeliveryError> {
+    pub(crate) async fn post(
+        &self,
+        message: &Message,
+        now_ms: u64,
+    ) -> Result<StatusCode, DeliveryError> {
         let timestamp = now_ms / 1000;
         let signer = self
             .signer
@@ -178,7 +192,7 @@ impl Endpoint {
             response.status(),
             trust::web::retry_after(response.headers()),
         ) {
-            (status, _) if status.is_success() => Ok(()),
+            (status, _) if status.is_success() => Ok(status),
             (status, Some(pause)) => Err(DeliveryError::RetryAfter(status, pause)),
             (status, None) => Err(DeliveryError::Status(status)),
         }

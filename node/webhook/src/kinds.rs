@@ -148,19 +148,31 @@ pub(crate) fn wants(view: &dyn MetadataView, webhook: &Webhook, event: &Event) -
             .actions
             .iter()
             .any(|pattern| event::has_action(view, event, pattern))
+        && Format::parse(&webhook.format).is_ok_and(|format| format.can_express(event))
 }
 
-/// Returns the number of events up to `last` that the webhook has not processed yet.
-///
-/// The `max_backlog` limit only applies while deliveries fail. Otherwise a burst of unrelated events could make a
-/// healthy webhook lose events.
-pub(crate) fn backlog(webhook: &Webhook, progress: &WebhookProgress, last: u64) -> u64 {
-    let limit = if progress.failures > 0 {
+/// Returns the number of events that may wait. The `max_backlog` limit only applies while deliveries fail. Otherwise a
+/// burst of events could make a healthy webhook lose some.
+pub(crate) fn limit(webhook: &Webhook, progress: &WebhookProgress) -> u64 {
+    if progress.failures > 0 {
         webhook.max_backlog
     } else {
         u64::MAX
-    };
-    last.saturating_sub(progress.cursor).min(limit)
+    }
+}
+
+/// Returns the number of events that the webhook wants and has not received. It adds the newest events to the worker's
+/// last count, and reads only a limited number of them.
+fn backlog(
+    view: &dyn MetadataView,
+    webhook: &Webhook,
+    progress: &WebhookProgress,
+) -> Result<u64, ViewError> {
+    let counted = progress.counted_through.max(progress.cursor);
+    let newer = event::after(view, counted, usize::MAX, |event| {
+        wants(view, webhook, event)
+    })?;
+    Ok((progress.waiting + newer.events.len() as u64).min(limit(webhook, progress)))
 }
 
 /// Returns true if the webhook's progress is still that of a backup. A restored cluster may be a drill, so it calls no
@@ -177,13 +189,12 @@ pub fn is_paused(view: &dyn MetadataView, name: &str) -> Result<bool, ViewError>
 
 /// Returns all webhooks with their delivery progress.
 pub fn statuses(view: &dyn MetadataView) -> Result<Vec<WebhookStatus>, ViewError> {
-    let last = event::chain(view)?.last;
     let all = resource::list::<Webhooks>(view, "", None, usize::MAX)?.into_iter();
     let status = |stored: resource::Stored<Webhook>| {
         let progress = resource::get::<Progress>(view, &stored.name)?
             .map(|stored| stored.body)
             .unwrap_or_default();
-        let (backlog, webhook) = (backlog(&stored.body, &progress, last), stored.body);
+        let (backlog, webhook) = (backlog(view, &stored.body, &progress)?, stored.body);
         Ok(WebhookStatus {
             is_paused: is_paused(view, &stored.name)?,
             name: stored.name,
@@ -199,6 +210,7 @@ pub fn statuses(view: &dyn MetadataView) -> Result<Vec<WebhookStatus>, ViewError
             failures: progress.failures,
             last_error: progress.last_error,
             last_success_unix_ms: progress.last_success_unix_ms,
+            deliveries: progress.deliveries,
         })
     };
     all.map(status).collect()

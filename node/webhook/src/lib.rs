@@ -6,6 +6,7 @@
 //! This crate must not depend on HTTP servers, gRPC, Raft or the registry.
 
 mod actions;
+mod backlog;
 mod dispatch;
 mod endpoint;
 mod envelope;

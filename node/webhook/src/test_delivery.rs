@@ -58,6 +58,9 @@ impl TestDelivery {
 
     /// Sends the message once. An error names the response's status, but never shows its body.
     pub async fn send(self) -> Result<(), DeliveryError> {
-        self.endpoint.post(&self.message, self.now_ms).await
+        self.endpoint
+            .post(&self.message, self.now_ms)
+            .await
+            .map(drop)
     }
 }

@@ -190,7 +190,7 @@ def test_a_form_without_a_plan_makes_its_change_and_refuses_a_preview(node, root
         ("gc/resume", {}, 303),
         (f"repositories/{name}/app/-/images/live/scan", {}, 303),
         ("sync", {"name": name, "action": "run"}, 303),
-        (f"namespaces?pattern={name}/*", {"object": "robot", "name": "ci", "robot_role": "pull"}, 200),
+        (f"teams?pattern={name}/*", {"object": "robot", "name": "ci", "robot_role": "pull"}, 200),
     ]:
         preview = urlencode({**fields, "preview": "true"}).encode()
         expect(registry.request("POST", f"/ui/{path}", headers, preview), 400)

@@ -120,7 +120,7 @@ def test_a_quota_warns_its_owners_once(node, root, name):
     for tag in ("b", "c"):
         artifacts.image(registry, f"{name}/app", tag, size=6000)
     assert [one["target"] for one in warnings()] == [f"{name}/*"]
-    for path in ("/ui/", f"/ui/repositories/{name}/app", f"/ui/namespaces?pattern={name}/*"):
+    for path in ("/ui/", f"/ui/repositories/{name}/app", f"/ui/teams?pattern={name}/*"):
         assert "nearly full" in browser.request("GET", path).body.decode(), path
     owners_page = browser.request("GET", "/metrics").body.decode()
     assert ("argosy_quotas_nearly_full 1" in owners_page, series in owners_page) == (True, False)

@@ -58,7 +58,7 @@ class Monitored:
             f"--web.listen-address={self.prometheus}",
         )
 
-    def start(self):
+    def start(self, origin):
         authority = Authority(self.home, "ca")
         own_certificates(self.cluster, authority)
         operator = identity(self.home, authority.issue("operator", ["operator.argosy"]), authority)
@@ -88,6 +88,12 @@ class Monitored:
         clusterctl("member", "add", f"{self.edge.id}={self.edge.grpc}")
         clusterctl("webhook", "add", "ci", f"http://{self.closed}/")
         clusterctl("backup", "schedule", "set", "--to", self.home / "backups")
+        clusterctl("quota", "set", "team/*", "1GiB")
+        origin.registry().image("team/app", "v1")
+        source = f"http://{origin.host}"
+        clusterctl("upstream", "add", "hub", source, "--ttl", "0")
+        clusterctl("upstream", "add", "down", f"http://{self.closed}")
+        clusterctl("sync", "add", "copy", "--from", source, "--repos", "team/app", "--prefix", "copy")
         self.edge.wait_ready()
         self.traffic()
 
@@ -98,6 +104,8 @@ class Monitored:
             expect(registry.manifest("team/app", "v1"), 200)
             registry.holds("team/app", sha256(image.config), image.config)
             expect(registry.manifest("team/app", "absent"), 404)
+            expect(registry.manifest("hub/team/app", "v1"), 200)
+            expect(registry.manifest("down/app", "v1"), 503)
 
     def page(self, target):
         return expect(get(target, "/metrics"), 200).body.decode()
@@ -135,11 +143,11 @@ def rule_tests():
 
 @pytest.fixture(scope="module")
 def monitored(tmp_path_factory):
-    with Cluster(4, members=False, start=False) as cluster:
+    with Cluster(4, members=False, start=False) as cluster, Cluster(1) as origin:
         setup = Monitored(cluster, tmp_path_factory.mktemp("monitored"))
         # Prometheus needs seconds to find its targets, and the edge to open its cache: tests that wait come last.
         with setup.scrape():
-            setup.start()
+            setup.start(origin.nodes[0])
             yield setup
 
 

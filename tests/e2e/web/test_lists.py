@@ -34,7 +34,7 @@ def test_an_owner_finds_the_largest_repository_and_a_deleted_tag(page, secured):
     page.get_by_label("Order").select_option("size")
     expect(names).to_have_text(by_size)
 
-    page.goto(f"{node.url}/ui/namespaces?pattern=garden/*")
+    page.goto(f"{node.url}/ui/teams?pattern=garden/*")
     expect(page.get_by_role("cell", name="user:gardener", exact=True)).to_have_count(1)
     page.goto(f"{node.url}/ui/repositories/garden/c?q=v1")
     page.get_by_role("link", name="its history").click()

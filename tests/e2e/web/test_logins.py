@@ -181,8 +181,9 @@ def test_an_administrator_sets_rules_and_rolls_a_release_back(page, secured):
 
 PAGES = ["", "cluster", "gc?dry_run=true", "audit", "webhooks", "snapshots", "account", "access/grants"]
 PAGES += ["releases", "vulnerabilities?q=CVE-1", "policies/retention?dry_run=true", "policies/signature"]
-PAGES += ["namespaces", "namespaces?pattern=team/*", "releases/apply", "releases/rewind", "vulnerabilities"]
+PAGES += ["teams", "teams?pattern=team/*", "releases/apply", "releases/rewind", "vulnerabilities"]
 PAGES += ["sites", "upstreams", "sync", "backups", "access/robots", "repositories/team/app/-/untagged"]
+PAGES += ["usage", "access/users", "diff?from=team/app:v1&to=private/app:v1", "vulnerabilities?by=team"]
 PAGES += [f"repositories/team/app{tail}" for tail in ("", "/-/images/v1", "/-/tags/v1", "/-/deleted")]
 
 

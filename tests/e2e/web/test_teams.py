@@ -51,7 +51,7 @@ def test_an_owner_runs_their_team_in_a_browser(page, node, shop, tmp_path):
     key, member = pki.issue(tmp_path, "key"), add_user(node, f"{shop.name}-dev")
     cosign(shop.registry, shop.app, shop.image, key)
     admin(node, "quota", "set", shop.all, "1GiB")
-    page.goto(f"{node.url}/ui/namespaces")
+    page.goto(f"{node.url}/ui/teams")
     log_in(page, shop.name)
     page.get_by_role("link", name=shop.all).click()
     expect(page.get_by_text("of 1.0 GiB")).to_be_visible()
@@ -113,7 +113,7 @@ def test_an_owner_sees_and_changes_nothing_of_another_team(node, shop):
 
     lists = ["grants", "robots", "tokens", "webhooks", "releases", "audit", "events?limit=1000", "repositories"]
     lists += [f"resources/{kind}" for kind in ("grant", "robot", "webhook", "immutable", "quota")]
-    pages = ["", "namespaces", "audit", "webhooks", "releases", "policies/immutable", "policies/quota"]
+    pages = ["", "teams", "audit", "webhooks", "releases", "policies/immutable", "policies/quota"]
     for path in [*(f"/api/v1/{one}" for one in lists), *(f"/ui/{one}" for one in pages)]:
         theirs, ours = (team.registry.request("GET", path) for team in (bank, shop))
         assert (ours.status, bank.name.encode() in ours.body, bank.name.encode() in theirs.body) == (
@@ -121,7 +121,7 @@ def test_an_owner_sees_and_changes_nothing_of_another_team(node, shop):
             False,
             True,
         ), path
-    closed = [f"namespaces?pattern={bank.all}", "namespaces?pattern=*", "access/users", "sync", "backups", "upstreams"]
+    closed = [f"teams?pattern={bank.all}", "teams?pattern=*", "access/users", "sync", "backups", "upstreams"]
     for path in [*closed, f"repositories/{bank.app}/-/files/{layer}/a", f"repositories/{bank.app}/-/untagged"]:
         assert shop.registry.request("GET", f"/ui/{path}").status == 403, path
     for method, path, body, status in [

@@ -5,10 +5,11 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use input::counted;
 use proto::admin::{
-    BindUserRequest, ImportUsersRequest, PutUserRequest, RemoveAccountRequest, WhoAmIRequest,
+    BindUserRequest, ImportUsersRequest, ListedUser, PutUserRequest, RemoveAccountRequest,
+    WhoAmIRequest,
 };
 use proto::calls;
-use proto::resource::{Membership, User};
+use proto::resource::Membership;
 use serde_json::json;
 
 use super::{all, bare, change, disable, disabled, enable, read_password, report, subject};
@@ -68,7 +69,7 @@ pub(crate) enum Command {
         /// User name.
         name: String,
     },
-    /// List local users.
+    /// List local users, and those who have logged in through another login source, with their last login.
     List,
     /// Add the users of an htpasswd file with bcrypt hashes. Existing users keep their passwords, and removed users are
     /// skipped.
@@ -201,34 +202,48 @@ async fn list(endpoints: &Endpoints, format: Format) -> Result<(), CommandError>
             .or_default()
             .push(membership.group);
     }
-    let users = all::<User>(endpoints, "user").await?.into_iter();
-    let users: Vec<_> = users
-        .map(|(name, _)| {
-            (
-                groups.remove(&subject("user", &name)).unwrap_or_default(),
-                name,
-            )
-        })
-        .collect();
+    let users = all::<ListedUser>(endpoints, "user").await?.into_iter();
+    let users = Vec::from_iter(users.map(|(name, user)| {
+        (
+            groups.remove(&subject("user", &name)).unwrap_or_default(),
+            ListedUser { name, ..user },
+        )
+    }));
     let disabled = disabled(endpoints).await?;
     let is_disabled = |name: &str| disabled.contains(&subject("user", name));
     output::list(
         format,
         &users,
-        ["NAME", "GROUPS", "STATE"],
-        |(groups, name)| {
+        [
+            "NAME",
+            "GROUPS",
+            "STATE",
+            "SOURCE",
+            "LAST LOGIN (UTC)",
+            "GROUPS AT THAT LOGIN",
+        ],
+        |(groups, user)| {
             [
-                name.clone(),
+                user.name.clone(),
                 groups.join(", "),
-                if is_disabled(name) {
+                if is_disabled(&user.name) {
                     "disabled"
                 } else {
                     "enabled"
                 }
                 .to_owned(),
+                user.source.clone(),
+                user.last_login_unix_ms
+                    .map_or("-".to_owned(), output::moment),
+                user.source_groups.join(", "),
             ]
         },
-        |(groups, name)| json!({ "name": name, "groups": groups, "is_disabled": is_disabled(name) }),
+        |(groups, user)| {
+            let mut entry = json!(user);
+            (entry["groups"], entry["is_disabled"]) =
+                (json!(groups), json!(is_disabled(&user.name)));
+            entry
+        },
     );
     Ok(())
 }

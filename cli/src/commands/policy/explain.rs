@@ -57,6 +57,12 @@ fn text(reply: &ImageExplanation) -> String {
             .iter()
             .map(|one| ("changed:", change(one))),
     );
+    facts.extend(reply.pullers.iter().map(|one| {
+        (
+            "pulled:",
+            format!("by {} at {} UTC", one.account, output::moment(one.unix_ms)),
+        )
+    }));
     let storage = reply.storage.iter().flat_map(storage);
     facts.extend(storage.map(|line| ("storage:", line)));
     for reason in &reply.reasons {

@@ -3,6 +3,7 @@
 
 pub(crate) mod documents;
 pub(crate) mod explain;
+mod findings;
 mod levels;
 pub(crate) mod release;
 pub(crate) mod retention;

@@ -3,11 +3,12 @@
 use std::path::PathBuf;
 
 use clap::Subcommand;
+use proto::admin::{QuotaUse, WhoAmIRequest};
 use serde_json::json;
 
 use super::{Outcome, connect, image, list, remove, save};
-use crate::client::{CommandError, Endpoints, request};
-use crate::output::Format;
+use crate::client::{self, CommandError, Endpoints, request};
+use crate::output::{self, Format};
 use crate::reference::with_tag_pattern;
 use crate::small_files::read_text;
 
@@ -139,17 +140,46 @@ pub(super) async fn quota(endpoints: &Endpoints, format: Format, command: Quota)
             )
             .await
         }
-        Quota::List => {
-            list(
-                endpoints,
-                format,
-                "quota",
-                ["repositories", "limit", "status"],
-            )
-            .await
-        }
+        Quota::List => list_quotas(endpoints, format).await,
         Quota::Remove { repositories } => remove(endpoints, format, "quota", repositories).await,
     }
+}
+
+/// A caller who manages no repository gets the quotas that apply to their pushes.
+async fn list_quotas(endpoints: &Endpoints, format: Format) -> Outcome {
+    let caller = client::access(endpoints)
+        .await?
+        .who_am_i(request(WhoAmIRequest {}))
+        .await?
+        .into_inner();
+    if caller.is_admin
+        || caller.is_auditor
+        || !caller.owns.is_empty()
+        || caller.principal.is_empty()
+    {
+        return list(
+            endpoints,
+            format,
+            "quota",
+            ["repositories", "limit", "status"],
+        )
+        .await;
+    }
+    let row = |one: &QuotaUse| {
+        [
+            one.repositories.clone(),
+            output::size(one.limit_bytes),
+            output::size(one.used_bytes),
+        ]
+    };
+    output::list(
+        format,
+        &caller.quotas,
+        ["REPOSITORIES", "LIMIT", "USED"],
+        row,
+        |one| json!(one),
+    );
+    Ok(())
 }
 
 pub(super) async fn signature(

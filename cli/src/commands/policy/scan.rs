@@ -69,6 +69,8 @@ pub(crate) enum Command {
         /// A vulnerability ID such as CVE-2026-1234, or the name of a package or source package, such as openssl.
         id: String,
     },
+    /// Group the findings of all scanned images by vulnerability or by team, worst first.
+    Summary(super::findings::Arguments),
 }
 
 pub(super) async fn run(endpoints: &Endpoints, format: Format, command: Command) -> Outcome {
@@ -121,6 +123,7 @@ pub(super) async fn run(endpoints: &Endpoints, format: Format, command: Command)
             Ok(())
         }
         Command::Find { id } => find(endpoints, format, id).await,
+        Command::Summary(arguments) => super::findings::run(endpoints, format, arguments).await,
     }
 }
 

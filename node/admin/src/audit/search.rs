@@ -93,6 +93,10 @@ impl<'f> Search<'f> {
                 .iter()
                 .any(|target| matches(&filter.target, target));
         summary.newest_unix_ms >= filter.since_unix_ms
+            && filter
+                .until_unix_ms
+                .is_none_or(|until| summary.oldest_unix_ms < until)
+            && !actions().all(|action| filter.hides_action(action))
             && summary
                 .principals
                 .iter()

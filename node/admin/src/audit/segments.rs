@@ -26,6 +26,7 @@ pub(super) struct Summary {
     pub(super) actions: Box<[Box<str>]>,
     pub(super) targets: Box<[Box<str>]>,
     pub(super) scopes: Box<[Box<str>]>,
+    pub(super) oldest_unix_ms: u64,
     pub(super) newest_unix_ms: u64,
 }
 
@@ -40,6 +41,7 @@ impl Summary {
             actions: distinct(|event| &event.action),
             targets: distinct(|event| &event.target),
             scopes: distinct(scope),
+            oldest_unix_ms: events.iter().map(|event| event.unix_ms).min().unwrap_or(0),
             newest_unix_ms: events.iter().map(|event| event.unix_ms).max().unwrap_or(0),
         }
     }

@@ -2,7 +2,7 @@
 
 use metadata::policy::Descriptions;
 use metadata::query;
-use metadata::resource;
+use metadata::resource::{self, Kind};
 use oci::RepositoryName;
 use proto::resource::Description;
 
@@ -18,19 +18,30 @@ impl Catalog {
         name: &str,
         text: &str,
     ) -> Result<Change> {
-        let (name, text) = (RepositoryName::parse(name)?, text.trim().to_owned());
+        let text = text.trim().to_owned();
+        let body = (!text.is_empty()).then_some(Description { text });
+        self.set_about::<Descriptions>(principal, name, body).await
+    }
+
+    /// Sets or removes a resource that is named after the repository which it describes.
+    pub(super) async fn set_about<K: Kind<Body: PartialEq>>(
+        &self,
+        principal: &Principal,
+        name: &str,
+        body: Option<K::Body>,
+    ) -> Result<Change> {
+        let name = RepositoryName::parse(name)?;
         principal.require_restore(&name)?;
         self.admin
             .change_unchecked(principal, |view| {
-                let stored = resource::get::<Descriptions>(view, name.as_str())?;
-                let command = if text.is_empty() && stored.is_some() {
-                    resource::delete::<Descriptions>(name.as_str(), None)
-                } else if !query::repository_exists(view, &name)? {
-                    return Err(unknown(&name));
-                } else if text == stored.map(|stored| stored.body.text).unwrap_or_default() {
-                    return Ok(Vec::new().into());
-                } else {
-                    resource::put::<Descriptions>(name.as_str(), Description { text }, None)?
+                let stored = resource::get::<K>(view, name.as_str())?.map(|stored| stored.body);
+                let command = match body {
+                    None if stored.is_some() => resource::delete::<K>(name.as_str(), None),
+                    _ if !query::repository_exists(view, &name)? => return Err(unknown(&name)),
+                    Some(body) if stored.as_ref() != Some(&body) => {
+                        resource::put::<K>(name.as_str(), body, None)?
+                    }
+                    _ => return Ok(Vec::new().into()),
                 };
                 Ok(vec![command].into())
             })

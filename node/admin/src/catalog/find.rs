@@ -1,4 +1,4 @@
-//! Searches all repositories for images, by name, tag or digest.
+//! Searches all repositories for images, by name, tag, digest or source commit.
 
 use access::Role;
 use metadata::query::{self, browse, search};
@@ -7,6 +7,7 @@ use metadata::view::MetadataView;
 use oci::{Digest, DigestPrefix, RepositoryName, Tag, TypedImage, glob_matches};
 use proto::admin::{FindImagesRequest, FoundImage, FoundImages, NameKind, ReadNameRequest};
 
+use super::commits::Built;
 use super::repositories::matcher;
 use super::versions::{self, Firsts, VersionKey};
 use super::{Catalog, is_attached};
@@ -15,8 +16,8 @@ use crate::users_of::each_user;
 use crate::{Principal, Result, plan};
 
 const PAGE_MAX: usize = 1000;
-const COVERAGE: &str = "the search covers the names, tags and digests of the images that you may pull, but not \
-    their labels. Give at least 12 digits of a digest; * is the only wildcard. To find the images that are \
+const COVERAGE: &str = "the search covers the names, tags, digests and source commits of the images that you may \
+    pull, but not their other labels. Give at least 12 digits of a digest, or 7 of a commit; * is the only wildcard. To find the images that are \
     built on a base image, search for the digest of the base image's last layer";
 const REPOSITORIES_AT_ONCE: usize = 1000;
 
@@ -42,12 +43,18 @@ struct Search {
     digest: Option<DigestPrefix>,
     /// The blobs and platform manifests whose digests start with `digest`.
     referenced: Vec<Digest>,
+    built: Built,
     by_version: bool,
     omits_names: bool,
 }
 
 impl Search {
-    fn new(view: &dyn MetadataView, text: &str, request: &FindImagesRequest) -> Result<Search> {
+    fn new(
+        view: &dyn MetadataView,
+        text: &str,
+        request: &FindImagesRequest,
+        built: Built,
+    ) -> Result<Search> {
         let image = TypedImage::parse(text);
         let (name, is_word) = (image.name(), image.tag.is_none() && image.digest.is_none());
         let digest = DigestPrefix::parse(image.digest.as_deref().unwrap_or(text));
@@ -73,6 +80,7 @@ impl Search {
             word: is_word.then_some(name),
             digest,
             referenced: referenced.transpose()?.unwrap_or_default(),
+            built,
             by_version: request.by_version,
             omits_names: request.omits_names,
         })
@@ -138,6 +146,11 @@ impl Search {
                 })?;
             }
         }
+        for root in self.built.manifests.get(name).into_iter().flatten() {
+            each_user(view, name, *root, |tag, digest| {
+                offer(tag, digest, "commit")
+            })?;
+        }
         if let Some(pattern) = &self.tag {
             plan::each_tag(view, name, |tag, digest| {
                 if glob_matches(pattern, &tag.as_str().to_lowercase()) && is_shown(&tag, pattern) {
@@ -166,18 +179,21 @@ fn is_shown(tag: &Tag, search: &str) -> bool {
     !is_attached(tag.as_str()) || search.starts_with("sha256-")
 }
 
-fn describe(view: &dyn MetadataView, name: &RepositoryName, hit: &Hit) -> Result<FoundImage> {
-    let mut pushed = None;
+fn describe(reader: &Reader<'_>, name: &RepositoryName, hit: &Hit) -> Result<FoundImage> {
+    let (view, mut pushed) = (reader.view, None);
     if let Some(tag) = &hit.tag
         && let Some(record) = query::tag(view, name, tag)?
     {
-        pushed = browse::tag_set_at(view, name, tag, record.index)?;
+        pushed = browse::tag_change(view, name, tag, record.index)?;
     }
     Ok(FoundImage {
         repository: name.to_string(),
         tag: hit.tag.as_ref().map(Tag::to_string).unwrap_or_default(),
         digest: hit.digest.to_string(),
-        pushed_unix_ms: pushed.map(|at| at.0),
+        pushed_unix_ms: pushed.as_ref().map(|change| change.proposed_at.0),
+        pushed_by: reader
+            .caller
+            .shown_account(pushed.map(|change| change.subject).unwrap_or_default()),
         matched: hit.matched.to_owned(),
     })
 }
@@ -209,7 +225,7 @@ fn images(
                 continue;
             }
             for hit in search.hits(reader.view, name, after, limit - found.len())? {
-                found.push(describe(reader.view, name, &hit)?);
+                found.push(describe(reader, name, &hit)?);
             }
             if found.len() == limit {
                 return Ok(found);
@@ -220,20 +236,25 @@ fn images(
     Ok(found)
 }
 
-fn find(reader: &Reader<'_>, request: &FindImagesRequest) -> Result<FoundImages> {
+fn find(reader: &Reader<'_>, request: &FindImagesRequest, built: Built) -> Result<FoundImages> {
     let reading = reader.read(&ReadNameRequest {
         text: request.text.clone(),
         kind: NameKind::Pattern.into(),
         host: request.host.clone(),
         ..ReadNameRequest::default()
     })?;
-    let search = Search::new(reader.view, &reading.name, request)?;
+    let search = Search::new(reader.view, &reading.name, request, built)?;
     let limit = (request.limit as usize).clamp(1, PAGE_MAX);
     let mut page = FoundImages {
         images: images(reader, &search, request.after.as_deref(), limit + 1)?,
         notes: reading.notes,
         ..FoundImages::default()
     };
+    // What a search by commit leaves out does not matter if the text turned out to be a digest.
+    let is_digest = |one: &FoundImage| matches!(&*one.matched, "digest" | "platform" | "layer");
+    if !page.images.iter().any(is_digest) {
+        page.notes.extend(search.built.notes);
+    }
     if page.images.len() > limit {
         page.images.pop();
         page.next = page.images.last().map(|last| {
@@ -265,9 +286,10 @@ impl Catalog {
         request: FindImagesRequest,
     ) -> Result<FoundImages> {
         principal.require_catalog()?;
+        let built = self.built_from(principal, &request.text).await?;
         let (catalog, caller) = (self.clone(), principal.clone());
         self.read(principal, move |view| {
-            find(&catalog.names(view, &caller), &request)
+            find(&catalog.names(view, &caller), &request, built)
         })
         .await
     }
@@ -310,7 +332,7 @@ mod tests {
         };
         let mut images = Vec::new();
         loop {
-            let page = find(&reader, &request).unwrap();
+            let page = find(&reader, &request, Built::default()).unwrap();
             let show =
                 |one: &FoundImage| format!("{}:{} {}", &one.repository[5..], one.tag, one.matched);
             images.extend(page.images.iter().map(show));

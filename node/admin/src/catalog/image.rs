@@ -20,7 +20,7 @@ use super::config::{self, Chart, ImageConfig};
 use super::summary::{self, HELM_CONFIG, IMAGE_CONFIGS, Loaded, Manifests};
 use crate::{AdminError, Principal, Result, deadline};
 
-const CONFIG_MAX_BYTES: u64 = 256 << 10;
+pub(super) const CONFIG_MAX_BYTES: u64 = 256 << 10;
 /// The maximum length of an image's lists of tags, platforms and attachments.
 const LISTED_MAX: usize = 100;
 const FILES_MAX: usize = 8;
@@ -131,7 +131,7 @@ impl Catalog {
         Ok(image)
     }
 
-    async fn one_manifest(
+    pub(super) async fn one_manifest(
         &self,
         principal: &Principal,
         name: &str,
@@ -153,8 +153,8 @@ impl Catalog {
         // Errors are ignored, so that the other details are still shown when the nodes that store the config blob are
         // down.
         if let Some(config) = config.filter(is_readable)
-            && let Ok(Some(json)) =
-                tokio::time::timeout(crate::TIMEOUT, self.json(&name, &config)).await
+            && let Some(bytes) = self.small_blob(&name, &config).await
+            && let Ok(json) = input::Limits::SMALL.json::<Value>(&bytes)
         {
             if config.media_type.as_str() == HELM_CONFIG {
                 image.chart = Some(Chart::of(&json));
@@ -205,20 +205,25 @@ impl Catalog {
         Ok((size_bytes, bytes))
     }
 
-    async fn json(&self, name: &RepositoryName, blob: &Descriptor) -> Option<Value> {
-        let opened = self
-            .registry
-            .open_blob(&Caller::until(deadline()), name, &blob.digest)
-            .await;
-        let pieces: Vec<_> = opened
-            .ok()?
-            .value
-            .stream(0, blob.size_bytes)
-            .map_ok(Vec::from)
-            .try_collect()
-            .await
-            .ok()?;
-        input::Limits::SMALL.json(&pieces.concat()).ok()
+    /// Reads a whole blob, whose size the caller must have checked. Returns `None` if the blob cannot be read in time.
+    pub(super) async fn small_blob(
+        &self,
+        name: &RepositoryName,
+        blob: &Descriptor,
+    ) -> Option<Vec<u8>> {
+        let read = async {
+            let opened = self
+                .registry
+                .open_blob(&Caller::until(deadline()), name, &blob.digest)
+                .await;
+            let pieces = opened
+                .ok()?
+                .value
+                .stream(0, blob.size_bytes)
+                .map_ok(Vec::from);
+            pieces.try_concat().await.ok()
+        };
+        tokio::time::timeout(crate::TIMEOUT, read).await.ok()?
     }
 }
 

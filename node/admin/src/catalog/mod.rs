@@ -1,13 +1,18 @@
 //! Lists, inspects, deletes and restores repositories, tags and images. The same permissions apply as in the registry
 //! API (`/v2/`).
 
+mod activity;
 mod changes;
+mod commits;
+mod compare;
 mod config;
+mod costly;
 mod deletes;
 mod descriptions;
 mod find;
 mod image;
 mod manifests;
+mod readme;
 mod repositories;
 mod restores;
 mod state;
@@ -25,9 +30,10 @@ use oci::RepositoryName;
 use proto::admin::{NameReading, ReadNameRequest};
 use quick_cache::sync::Cache;
 use registry::{Caller, Freshness, Registry};
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 pub use config::{Chart, ImageConfig};
+pub use costly::{Accuracy, Dated};
 pub use image::{Attachment, Image, Layer, Platform};
 pub use repositories::Query;
 pub use restores::DeletedPage;
@@ -51,6 +57,8 @@ pub struct Catalog {
     states: Option<Arc<state::States>>,
     usages: Arc<Cache<RepositoryName, repositories::CachedUsage>>,
     orders: Arc<manifests::Orders>,
+    whole_usage: Arc<costly::Costly<usage::Tally>>,
+    all_findings: Arc<costly::Costly<policy::scan::Overview>>,
     nodes: Option<Arc<dyn Nodes>>,
     cache: Option<Arc<mirror::cache::Cache>>,
 }
@@ -67,6 +75,8 @@ impl Catalog {
             readers: Arc::new(Semaphore::new(READERS)),
             usages: Arc::new(Cache::new(USAGES_MAX)),
             orders: Arc::default(),
+            whole_usage: Arc::default(),
+            all_findings: Arc::default(),
             nodes: None,
             cache: None,
         }
@@ -98,6 +108,16 @@ impl Catalog {
             cache: Some(cache),
             ..self
         }
+    }
+
+    /// Starts the jobs that record the daily figures and index source commits. They run as often as pulls are recorded.
+    pub fn start_jobs(&self, nodes: Arc<dyn Nodes>, policies: Arc<policy::Policies>) {
+        let (work, interval) = (&self.admin.work, move || policies.pull_interval());
+        work.background(
+            "record history",
+            self.admin.clone().record_history(nodes, interval.clone()),
+        );
+        work.background("index commits", self.clone().index_commits(interval));
     }
 
     /// Normalizes the name of an image or a principal that a person has typed, so that it can be passed to the other
@@ -144,18 +164,22 @@ impl Catalog {
         &self,
         query: impl FnOnce(&dyn MetadataView) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let turn = tokio::time::timeout(crate::TIMEOUT, self.readers.clone().acquire_owned()).await;
-        let turn = turn.map_err(|_| {
-            AdminError::Unavailable(
-                "this node is busy with other list requests; try again later".to_owned(),
-            )
-        })?;
-        let admin = self.admin.clone();
+        let (turn, admin) = (self.turn().await?, self.admin.clone());
         blocking(move || {
             let _turn = turn;
             admin.look(query)
         })
         .await
+    }
+
+    /// Waits until fewer than [`READERS`] other requests are reading.
+    async fn turn(&self) -> Result<Option<OwnedSemaphorePermit>> {
+        let turn = tokio::time::timeout(crate::TIMEOUT, self.readers.clone().acquire_owned()).await;
+        turn.map(std::result::Result::ok).map_err(|_| {
+            AdminError::Unavailable(
+                "this node is busy with other list requests; try again later".to_owned(),
+            )
+        })
     }
 }
 

@@ -13,7 +13,7 @@ use oci::{RepositoryName, TypedImage, glob_matches};
 use proto::admin::{Repository, RepositoryPage};
 
 use super::{Catalog, unknown};
-use crate::{Principal, Result};
+use crate::{Principal, Result, quotas};
 
 const PAGE_MAX: usize = 1000;
 /// The largest number of objects (tags, manifests and blobs) for which a repository's size is computed on every
@@ -101,7 +101,7 @@ impl Catalog {
         query: Query,
         all: bool,
     ) -> Result<RepositoryPage> {
-        let (catalog, matches) = (self.clone(), query.matcher());
+        let (catalog, caller, matches) = (self.clone(), principal.clone(), query.matcher());
         self.read(principal, move |view| {
             let is_visible = |name: &RepositoryName| {
                 patterns
@@ -121,7 +121,7 @@ impl Catalog {
                 is_wanted,
             )?;
             Ok(RepositoryPage {
-                repositories: catalog.describe(view, &names)?,
+                repositories: catalog.describe(view, &caller, &names)?,
                 next,
                 notes: Vec::new(),
             })
@@ -138,9 +138,15 @@ impl Catalog {
         if matches!(principal, Principal::Operator) {
             self.usages.remove(&name);
         }
+        let caller = principal.clone();
         self.read(principal, move |view| {
-            let described = catalog.describe(view, std::slice::from_ref(&name))?.pop();
-            described.ok_or_else(|| unknown(&name))
+            let described = catalog
+                .describe(view, &caller, std::slice::from_ref(&name))?
+                .pop();
+            Ok(Repository {
+                quotas: quotas::of_repository(view, &caller, &name)?,
+                ..described.ok_or_else(|| unknown(&name))?
+            })
         })
         .await
     }
@@ -149,6 +155,7 @@ impl Catalog {
     fn describe(
         &self,
         view: &dyn MetadataView,
+        caller: &Principal,
         names: &[RepositoryName],
     ) -> Result<Vec<Repository>> {
         let (mut usages, mut uncached) = (HashMap::new(), Vec::new());
@@ -163,7 +170,7 @@ impl Catalog {
             let objects = usage.tags + usage.manifests + usage.deleted_manifests + usage.blobs;
             if objects > EXACT_OBJECTS_MAX {
                 let until = runtime::now() + Duration::from_millis(objects).min(USAGE_MAX_AGE);
-                self.usages.insert(name.clone(), (usage, until));
+                self.usages.insert(name.clone(), (usage.clone(), until));
             }
             usages.insert(name, usage);
         }
@@ -171,12 +178,17 @@ impl Catalog {
             .iter()
             .filter_map(|name| Some((name, usages.get(name)?)));
         known
-            .map(|(name, usage)| shown(view, name, usage))
+            .map(|(name, usage)| shown(view, caller, name, usage))
             .collect()
     }
 }
 
-fn shown(view: &dyn MetadataView, name: &RepositoryName, usage: &Usage) -> Result<Repository> {
+fn shown(
+    view: &dyn MetadataView,
+    caller: &Principal,
+    name: &RepositoryName,
+    usage: &Usage,
+) -> Result<Repository> {
     Ok(Repository {
         name: name.to_string(),
         description: resource::get::<Descriptions>(view, name.as_str())?
@@ -190,5 +202,7 @@ fn shown(view: &dyn MetadataView, name: &RepositoryName, usage: &Usage) -> Resul
         total_bytes: usage.total_bytes,
         unique_bytes: usage.unique_bytes,
         pushed_unix_ms: usage.pushed_at.map(|at| at.0),
+        pushed_by: caller.shown_account(usage.pushed_by.clone()),
+        quotas: Vec::new(),
     })
 }

@@ -44,6 +44,8 @@ pub(super) struct Pending {
     name: RepositoryName,
     rules: Rules,
     rows: Vec<(Tag, Digest, u64)>,
+    /// True if a scan rule covers the repository, or a scan of any image has been requested.
+    expects_scans: bool,
 }
 
 fn attachments(
@@ -197,17 +199,33 @@ impl States {
         Ok(Pending {
             name: name.clone(),
             rules: Rules::load(view, name)?,
+            expects_scans: scan::is_expected(view, name)?,
             rows,
         })
     }
 
     /// Checks each tag against the scan and signature rules, and adds the results to `tags`.
     pub(super) async fn finish(&self, pending: Pending, tags: &mut [ListedTag]) {
-        let Pending { name, rules, rows } = pending;
+        let Pending {
+            name,
+            rules,
+            rows,
+            expects_scans,
+        } = pending;
+        let deadline = tokio::time::Instant::now() + RULES_TIMEOUT;
+        let states = tags.iter_mut().flat_map(|listed| &mut listed.state);
+        for ((tag, digest, _), state) in rows.iter().zip(states).filter(|_| expects_scans) {
+            if state.findings.is_none() && !state.has_failed_scan && tag.attachment().is_none() {
+                let is_waiting = Box::pin(self.policies.awaits_scan(&name, *digest));
+                state.is_scan_waiting = matches!(
+                    tokio::time::timeout_at(deadline, is_waiting).await,
+                    Ok(Ok(true))
+                );
+            }
+        }
         if !rules.have_effect() {
             return;
         }
-        let deadline = tokio::time::Instant::now() + RULES_TIMEOUT;
         for ((tag, digest, sources), state) in rows
             .into_iter()
             .zip(tags.iter_mut().flat_map(|listed| &mut listed.state))

@@ -108,6 +108,7 @@ impl Catalog {
             query.reference_matcher(),
         );
         let is_wanted = move |tag: &str| matches(tag) && !(how.is_folded && is_attached(tag));
+        let caller = principal.clone();
         let read = self.read(principal, move |view| {
             let page = match how.order {
                 TagOrder::Name => browse::tags(
@@ -125,11 +126,13 @@ impl Catalog {
                 Manifests::new(view, &name),
             );
             let describe = |(tag, record): (Tag, TagRecord)| {
+                let change = browse::tag_change(view, &name, &tag, record.index)?;
                 Ok(ListedTag {
                     name: tag.to_string(),
                     digest: record.digest.to_string(),
-                    pushed_unix_ms: browse::tag_set_at(view, &name, &tag, record.index)?
-                        .map(|at| at.0),
+                    pushed_unix_ms: change.as_ref().map(|change| change.proposed_at.0),
+                    pushed_by: caller
+                        .shown_account(change.map(|change| change.subject).unwrap_or_default()),
                     image: manifests.summary(&record.digest)?,
                     state: None,
                 })
@@ -166,11 +169,7 @@ impl Catalog {
                 .map(|digest| digest.to_string())
                 .unwrap_or_default(),
             proposed_at_unix_ms: change.proposed_at.0,
-            subject: if principal.is_known() {
-                change.subject
-            } else {
-                String::new()
-            },
+            subject: principal.shown_account(change.subject),
         });
         Ok(events.collect())
     }
@@ -184,10 +183,10 @@ impl Catalog {
         tag: &str,
         before: Option<u64>,
     ) -> Result<History> {
-        let (name, tag, is_known) = (
+        let (name, tag, caller) = (
             RepositoryName::parse(name)?,
             Tag::parse(tag)?,
-            principal.is_known(),
+            principal.clone(),
         );
         principal.require(&name, Role::Pull)?;
         self.read(principal, move |view| {
@@ -217,11 +216,7 @@ impl Catalog {
                     revision: change.index.0,
                     digest: change.digest.map(|digest| digest.to_string()),
                     unix_ms: change.proposed_at.0,
-                    principal: if is_known {
-                        change.subject
-                    } else {
-                        String::new()
-                    },
+                    principal: caller.shown_account(change.subject),
                     state,
                 })
             };

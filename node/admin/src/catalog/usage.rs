@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 
 use metadata::ids::NodeId;
 use metadata::pattern::RepositoryPattern;
@@ -11,7 +12,7 @@ use metadata::view::MetadataView;
 use oci::RepositoryName;
 use proto::admin::{LocalUsage, NodeUsage, RepositoryUsage, UsagePart, UsageReport};
 
-use super::Catalog;
+use super::{Accuracy, Catalog, Dated};
 use crate::{AdminError, Principal, Result, plan};
 
 const LISTED: usize = 100;
@@ -20,6 +21,7 @@ const REMOVE_UPSTREAM: &str = "clusterctl upstream remove NAME";
 
 /// A blob that several repositories share. Its size is charged to one of these repositories, once all of them have been
 /// scanned.
+#[derive(Clone)]
 struct Shared {
     part: Part,
     row: usize,
@@ -28,8 +30,8 @@ struct Shared {
     links_left: u64,
 }
 
-#[derive(Default)]
-struct Tally {
+#[derive(Clone, Default)]
+pub(super) struct Tally {
     rows: Vec<RepositoryUsage>,
     /// The bytes stored in each category, counting every replica.
     stored: BTreeMap<Part, u64>,
@@ -280,13 +282,27 @@ impl Tally {
             bucket_bytes,
             unreachable_nodes: silent.map(|(id, _)| id.0).collect(),
             shared_bytes: self.shared_bytes,
+            ..UsageReport::default()
         }
     }
 }
 
 type Locals = [(NodeId, Option<LocalUsage>)];
 
-fn is_everything(patterns: &[RepositoryPattern]) -> bool {
+pub(super) fn parse(scope: &[String]) -> Result<Vec<RepositoryPattern>> {
+    scope.iter().map(|one| Ok(one.parse()?)).collect()
+}
+
+/// Returns the number of rows to list, given the number that was requested.
+pub(super) fn listed(limit: usize) -> usize {
+    if limit == 0 {
+        LISTED
+    } else {
+        limit.min(LISTED_MAX)
+    }
+}
+
+pub(super) fn is_everything(patterns: &[RepositoryPattern]) -> bool {
     patterns.iter().any(RepositoryPattern::matches_all)
 }
 
@@ -300,27 +316,52 @@ impl Catalog {
         pattern: &str,
         limit: usize,
     ) -> Result<UsageReport> {
-        let authority = principal.authority()?;
-        let scope = authority.scope(pattern)?;
-        let patterns: Vec<RepositoryPattern> = scope
-            .iter()
-            .map(|one| one.parse())
-            .collect::<std::result::Result<_, _>>()?;
-        let wanted = patterns.clone();
-        let tally = self.read(principal, move |view| Tally::read(view, &wanted));
+        Ok(self
+            .dated_usage(principal, pattern, limit, Accuracy::Exact)
+            .await?
+            .0)
+    }
+
+    async fn tally(
+        &self,
+        principal: &Principal,
+        patterns: Vec<RepositoryPattern>,
+        accuracy: Accuracy,
+    ) -> Result<Dated<Tally>> {
+        if !is_everything(&patterns) {
+            return Ok((
+                self.read(principal, move |view| Tally::read(view, &patterns))
+                    .await?,
+                None,
+            ));
+        }
+        let read = |view: &dyn MetadataView| Tally::read(view, &["*".parse()?]);
+        let (tally, dated) = self
+            .costly(principal, (&self.whole_usage, read), accuracy)
+            .await?;
+        Ok((Arc::unwrap_or_clone(tally), dated))
+    }
+
+    /// Like [`Catalog::usage`], but may return an earlier report.
+    #[crate::boxed]
+    pub async fn dated_usage(
+        &self,
+        principal: &Principal,
+        pattern: &str,
+        limit: usize,
+        accuracy: Accuracy,
+    ) -> Result<Dated<UsageReport>> {
+        let patterns = parse(&principal.authority()?.scope(pattern)?)?;
         let locals =
             futures::future::OptionFuture::from(self.nodes.as_ref().map(|all| all.usages()));
-        let (tally, locals) = tokio::join!(tally, locals);
-        let (tally, limit) = (
-            tally?,
-            if limit == 0 {
-                LISTED
-            } else {
-                limit.min(LISTED_MAX)
-            },
-        );
+        let (tally, locals) =
+            tokio::join!(self.tally(principal, patterns.clone(), accuracy), locals);
+        let (tally, dated) = tally?;
         let has_matches = pattern.is_empty() || !tally.rows.is_empty();
-        let mut report = tally.report(&patterns, &locals.unwrap_or_default(), limit);
+        let mut report = tally.report(&patterns, &locals.unwrap_or_default(), listed(limit));
+        if is_everything(&patterns) {
+            report.forecast = self.forecast(principal)?;
+        }
         for part in &mut report.parts {
             part.freed_by += match &*part.name {
                 _ if matches!(principal, Principal::Operator) => "",
@@ -336,7 +377,7 @@ impl Catalog {
                 "no repository matches {pattern}{hint}"
             )));
         }
-        Ok(report)
+        Ok((report, dated))
     }
 }
 

@@ -36,6 +36,7 @@ impl Admin {
             note_jobs(&mut findings, admin.log.node_id(), admin.work.jobs().list());
             admin.look(|view| note_restore(view, &mut findings))?;
             note_loss(&mut findings, &loss);
+            findings.warnings.extend(admin.repair_hint(&loss)?);
             findings
                 .cluster_problems
                 .extend(admin.unsatisfiable_rules()?);
@@ -85,6 +86,18 @@ impl Admin {
             Ok(findings)
         })
         .await
+    }
+
+    /// Says how to repair broken images if clients use no tokens. A node then cannot tell the HEAD of a push from that of
+    /// a pull, so it cannot hide a broken image from the push.
+    fn repair_hint(&self, loss: &LossPage) -> Result<Option<String>> {
+        let uses_tokens =
+            self.access.mode()? == access::Mode::Enforced && !self.access.options().asks_for_basic;
+        Ok((has_broken_image(loss) && !uses_tokens).then(|| {
+            "to repair a broken image, first delete it with `clusterctl manifest delete`, and then push it again; \
+             otherwise crane and oras find its manifest and upload nothing"
+                .to_owned()
+        }))
     }
 
     fn hold_warning(&self) -> Result<Option<String>> {
@@ -169,11 +182,15 @@ fn note_restore(view: &dyn MetadataView, findings: &mut Findings) -> Result<()> 
     Ok(())
 }
 
+fn has_broken_image(loss: &LossPage) -> bool {
+    loss.blobs.iter().any(|blob| {
+        matches!(blob.kind, LossKind::Lost | LossKind::Damaged) && !blob.images.is_empty()
+    })
+}
+
 /// Refuses every stop while an image needs a blob that is lost. The node adds its checks of votes and copies.
 fn stop_check_of_loss(loss: &LossPage) -> StopCheck {
-    let is_lost = loss.blobs.iter().any(|blob| {
-        matches!(blob.kind, LossKind::Lost | LossKind::Damaged) && !blob.images.is_empty()
-    });
+    let is_lost = has_broken_image(loss);
     let reason = "images need blobs that are lost; see deploy/docs/recovery.md, Lost blobs";
     StopCheck {
         may_stop: !is_lost,
@@ -232,11 +249,18 @@ fn note_skipped(findings: &mut Findings, skipped: &SkippedImages) {
         ));
     }
     let warnings = &mut findings.cluster_warnings;
+    let remedy = match source.strip_prefix(metadata::event::SYNC_SUBJECT_PREFIX) {
+        Some(rule) => format!("`clusterctl sync run {rule}` checks this again"),
+        None => format!(
+            "`clusterctl skipped dismiss {}` ends this warning",
+            input::shell_word(source)
+        ),
+    };
     warnings.extend(
         skipped
             .warnings
             .first()
-            .map(|first| format!("{source}: {first}")),
+            .map(|first| format!("{source}: {first} ({remedy})")),
     );
     if skipped.is_paused {
         warnings.push(format!(

@@ -2,6 +2,7 @@
 
 mod accounts;
 mod kinds;
+mod list;
 mod rules;
 
 use std::collections::{BTreeSet, HashMap};
@@ -15,6 +16,7 @@ use metadata::view::{MetadataView, ViewError};
 use runtime::offload::PerCaller;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
+pub(crate) use self::list::{of_repository, within};
 pub(crate) use self::rules::overlapping;
 use crate::{AdminError, Principal, Result};
 
@@ -102,6 +104,11 @@ impl Principal {
     pub fn owns(&self, pattern: &str) -> bool {
         self.authority()
             .is_ok_and(|authority| authority.owns(pattern))
+    }
+
+    /// Returns true if the principal may see who has pulled the repository's images.
+    pub fn sees_pullers(&self, name: &oci::RepositoryName) -> bool {
+        self.is_auditor() || self.owns(name.as_str())
     }
 
     /// Returns true if the principal is an administrator or owns at least one repository pattern.

@@ -3,6 +3,7 @@
 mod audit;
 mod backups;
 mod dry_runs;
+mod history;
 mod kinds;
 mod logins;
 mod plans;
@@ -48,7 +49,7 @@ impl Schema for AnyValue {
     }
 }
 
-fn start(fixture: &Fixture) -> Admin {
+pub(crate) fn start(fixture: &Fixture) -> Admin {
     start_with(fixture, AccessOptions::default())
 }
 

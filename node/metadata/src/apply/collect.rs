@@ -14,13 +14,10 @@ use crate::command::{CollectManifests, DeleteBlobs, GcLimits, GcStep, PauseGc, R
 use crate::ids::{LogTime, RepositoryId};
 use crate::key::{self, Reader, Table};
 use crate::mutant::Mutant;
-use crate::policy::Descriptions;
-use crate::query::Forgotten;
 use crate::record::{
     BlobRecord, Collected, DeleteReason, EdgeKind, GcRecord, LinkRecord, ReferrerReviewRecord,
     RepositoryStateRecord,
 };
-use crate::resource::Kind as _;
 use crate::response::{BlobsDeleted, CollectedManifest, GcStepped, Rejection, Response};
 use crate::scan;
 use crate::view::ViewError;
@@ -332,9 +329,7 @@ impl Step {
                 continue;
             }
             scope.delete(key::repository(&before.name));
-            for kind in [Descriptions::NAME, Forgotten::NAME] {
-                scope.delete(key::resource(kind, before.name.as_str()));
-            }
+            remember::drop_repository(scope, before.name.as_str())?;
             scope.catalog_changed();
             scope.delete(key::of_repository(Table::TagList, repository));
             index::put_repository_state(scope, repository, &before, None);

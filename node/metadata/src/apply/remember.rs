@@ -7,7 +7,9 @@ use super::{ApplyError, Scope};
 use crate::codec::CodecError;
 use crate::ids::{LogTime, RepositoryId};
 use crate::key::{self, Reader, Table};
-use crate::policy::{self, Pulls, ScanResults, ScanStatuses};
+use crate::policy::{self, Descriptions, Pulls, Readmes, ScanResults, ScanStatuses};
+use crate::pullers::LastPullers;
+use crate::query::Forgotten;
 use crate::record::{
     DeletedBlobRecord, DeletedManifestRecord, PurgedManifestRecord, RepositoryStateRecord,
 };
@@ -23,6 +25,19 @@ const TAGS_MAX: usize = 10;
 
 const LISTED_ARE_REMEMBERED: &str = "a blob or manifest is listed as permanently deleted, but the record of its deletion is \
      missing";
+
+/// Deletes the resources that belong to a repository which is being removed.
+pub(super) fn drop_repository(scope: &mut Scope<'_, '_>, name: &str) -> Result<(), ApplyError> {
+    for kind in [Descriptions::NAME, Forgotten::NAME] {
+        scope.delete(key::resource(kind, name));
+    }
+    // Below level 8, apply must write the same keys as older versions do.
+    let readme = key::resource(Readmes::NAME, name);
+    if scope.exists(&readme)? {
+        scope.delete(readme);
+    }
+    Ok(())
+}
 
 pub(super) fn deleted_blob(
     scope: &mut Scope<'_, '_>,
@@ -59,7 +74,12 @@ pub(super) fn purged_manifest(
         &key::repository_state(repository),
         "a repository has content but no state record",
     )?;
-    for kind in [Pulls::NAME, ScanResults::NAME, ScanStatuses::NAME] {
+    for kind in [
+        Pulls::NAME,
+        LastPullers::NAME,
+        ScanResults::NAME,
+        ScanStatuses::NAME,
+    ] {
         let about = key::resource(kind, &policy::image_name(&state.name, digest));
         if scope.exists(&about)? {
             scope.delete(about);

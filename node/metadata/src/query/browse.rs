@@ -15,7 +15,7 @@ use crate::scan;
 use crate::view::{MetadataView, ViewError};
 
 /// The counts and sizes of a repository's content.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     /// The number of tags.
     pub tags: u64,
@@ -33,6 +33,8 @@ pub struct Usage {
     pub unique_bytes: u64,
     /// When the newest tag was set.
     pub pushed_at: Option<Timestamp>,
+    /// The principal that set the newest tag, or an empty string if it is unknown.
+    pub pushed_by: String,
 }
 
 /// A page of items, with the name after which the next page starts, if there is one.
@@ -97,8 +99,10 @@ fn usage_without_blob_sizes(
     let blobs = each(view, Table::Link, id, |key, _| {
         visit_blob(&digest_of(Table::Link, key)?)
     })?;
-    if let Some((index, tag)) = newest {
-        usage.pushed_at = tag_set_at(view, name, &tag, index)?;
+    if let Some((index, tag)) = newest
+        && let Some(change) = tag_change(view, name, &tag, index)?
+    {
+        (usage.pushed_at, usage.pushed_by) = (Some(change.proposed_at), change.subject);
     }
     let mut deleted_manifests = 0;
     each(view, Table::DeletedManifest, id, |key, value| {
@@ -177,11 +181,20 @@ pub fn tag_set_at(
     tag: &Tag,
     index: LogIndex,
 ) -> Result<Option<Timestamp>, ViewError> {
+    Ok(tag_change(view, name, tag, index)?.map(|change| change.proposed_at))
+}
+
+/// Returns the change that the log entry at `index` made to the tag.
+pub fn tag_change(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    tag: &Tag,
+    index: LogIndex,
+) -> Result<Option<TagChange>, ViewError> {
     let Some(id) = repository(view, name)? else {
         return Ok(None);
     };
-    let change = scan::load::<TagChange>(view, &key::tag_change(id, tag, index))?;
-    Ok(change.map(|change| change.proposed_at))
+    scan::load(view, &key::tag_change(id, tag, index))
 }
 
 /// Returns up to `limit` tags that point to a manifest.

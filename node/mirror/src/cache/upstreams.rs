@@ -410,6 +410,7 @@ impl Cache {
                 Duration::ZERO,
             )
             .advisory(true)
+            .fleeting()
         };
         outage
             .get_or_insert_with(job)

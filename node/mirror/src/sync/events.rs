@@ -72,16 +72,24 @@ impl Worker {
         cursor: u64,
     ) -> Result<()> {
         let (copier, mut failures) = (&self.copier(remote), Vec::new());
+        let mut handled = Vec::new();
         if !events.is_empty() {
             self.identify_peer(remote, false).await?;
         }
         for event in events {
             if self.concerns(event, &ACTIONS) || (self.rule.prune && self.concerns(event, &DELETES))
             {
+                // An earlier failure of these tags ends here, unless they fail again.
+                handled.extend(
+                    event
+                        .tags
+                        .iter()
+                        .map(|tag| format!("{}:{tag}: ", event.target)),
+                );
                 let mut handling = Box::pin(self.handle(copier, event));
                 failures.extend(
                     match tokio::time::timeout(SHOWN_AFTER, &mut handling).await {
-                        Ok(handled) => handled?,
+                        Ok(outcome) => outcome?,
                         Err(_) => {
                             tokio::join!(
                                 handling,
@@ -103,6 +111,15 @@ impl Worker {
             progress.event_cursor = cursor;
             progress.error.clear();
             progress.event_repository.clear();
+            let is_outdated =
+                |line: &mut String| handled.iter().any(|start| line.starts_with(start));
+            progress
+                .event_failures
+                .retain_mut(|line| !is_outdated(line));
+            if let Some(last) = &mut progress.last {
+                let outdated = last.failures.extract_if(.., is_outdated).count();
+                last.failed_tags = last.failed_tags.saturating_sub(outdated as u64);
+            }
             for failure in &failures {
                 if progress.event_failures.len() < FAILURES_LISTED
                     && !progress.event_failures.contains(failure)

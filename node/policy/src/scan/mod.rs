@@ -30,7 +30,7 @@ use proto::admin::{AffectedImage, AffectedImages, ImageScan, ShownFinding};
 use proto::resource::{Finding, ScanDatabase, ScanRequest, ScanResult, ScanRule, Severity};
 
 use self::overview::tags_above;
-pub use self::overview::{overview, severity_counts};
+pub use self::overview::{Overview, severity_counts};
 pub use self::pending::rescan_ms;
 pub use self::results::counts_of;
 use self::results::{result, visit_scanned};
@@ -79,7 +79,7 @@ pub fn stale_database(view: &dyn MetadataView, now_ms: u64) -> Read<Option<Strin
     let database = resource::get::<Database>(view, resource::SINGLETON)?;
     Ok(database.filter(|one| has_rules && one.body.is_stale).map(|one| {
         let days = now_ms.saturating_sub(one.body.built_unix_ms) / DAY_MS;
-        format!("the latest scan used a vulnerability database that is {days} days old; update the database, and scan again")
+        format!("the latest scan used a vulnerability database that is {days} days old; update the database, and scan an image again with `clusterctl scan run`")
     }))
 }
 
@@ -216,7 +216,14 @@ fn shown(finding: Finding, rules: &[Stored<ScanRule>], now_ms: u64) -> ShownFind
     }
 }
 
-pub(crate) fn show(
+/// Returns false if no image of the repository can be waiting for a scan.
+pub fn is_expected(view: &dyn MetadataView, name: &RepositoryName) -> Read<bool> {
+    Ok(!metadata::policy::matching::<Scans>(view, name)?.is_empty()
+        || !resource::list::<Requests>(view, "", None, 1)?.is_empty())
+}
+
+/// Returns the scan result that applies to a manifest, with its findings.
+pub fn show(
     view: &dyn MetadataView,
     name: &RepositoryName,
     digest: &Digest,

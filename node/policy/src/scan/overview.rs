@@ -1,20 +1,25 @@
-//! Summarizes scan results from their counts per severity, without decoding the individual findings.
+//! Summarizes the scan results of many images: by image, by vulnerability and by team.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
-use std::ops::ControlFlow;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use metadata::pattern::RepositoryPattern;
+use metadata::policy::ScanResults;
 use metadata::query::{self, browse};
-use metadata::resource::Stored;
+use metadata::resource;
 use metadata::view::{MetadataView, ViewError};
 use oci::{Digest, RepositoryName, Tag};
-use proto::admin::{ScanOverview, ScannedImage, SeverityCounts};
+use proto::admin::{ScanOverview, ScannedImage, SeverityCounts, TeamFindings, VulnerabilityGroup};
+use proto::resource::{Finding, ScanResult};
 
-use super::results::{Counts, counts_of, visit_scanned};
+use super::results::result;
+use super::severity_name;
 
 const PAGE: usize = 50;
 const RANKED_MAX: usize = 10_000;
+const TEAMS_MAX: usize = 1000;
+/// The number of packages and of teams that are named for one vulnerability.
+const NAMED_MAX: usize = 5;
 
 /// Converts a list of counts, indexed by severity, to [`SeverityCounts`].
 pub fn severity_counts(counts: &[u64]) -> SeverityCounts {
@@ -49,96 +54,296 @@ pub(super) fn tags_above(
     Ok(tags)
 }
 
-/// Visits every scanned image in the repositories that match `within`, or in all repositories if it is `None`. It may
-/// visit unscanned manifests too.
-fn visit_images(
-    view: &dyn MetadataView,
-    within: Option<&[RepositoryPattern]>,
-    mut visit: impl FnMut(RepositoryName, Digest) -> Result<(), ViewError>,
-) -> Result<(), ViewError> {
-    let Some(patterns) = within.filter(|all| !all.iter().any(RepositoryPattern::matches_all))
-    else {
-        return visit_scanned::<Counts>(
-            view,
-            "",
-            |_| true,
-            |name, digest| visit(name, digest).map(ControlFlow::Continue),
-        );
-    };
-    for name in query::matching_repositories(view, patterns, None, usize::MAX)? {
-        for digest in query::manifest_digests(view, &name, None)? {
-            visit(name.clone(), digest)?;
-        }
-    }
-    Ok(())
+/// The images that have one vulnerability.
+#[derive(Default)]
+struct Group {
+    severity: i32,
+    packages: BTreeSet<String>,
+    has_fix: bool,
+    images: u64,
+    /// The positions of the affected teams in [`Tally::teams`].
+    teams: BTreeSet<usize>,
 }
 
-/// Returns a page of the vulnerable images in the repositories that pass `is_wanted`, most severe first. The first
-/// `skip` images are omitted. If `within` is given, only the repositories that match it are read.
-pub fn overview(
-    view: &dyn MetadataView,
-    within: Option<&[RepositoryPattern]>,
-    skip: usize,
-    is_wanted: impl Fn(&RepositoryName) -> bool,
-) -> Result<ScanOverview, ViewError> {
-    let mut page = ScanOverview::default();
-    let mut worst = [0; 5];
-    let mut ranked = BTreeSet::new();
-    let end = skip.saturating_add(PAGE).min(RANKED_MAX);
-    visit_images(view, within, |repository, digest| {
-        if is_wanted(&repository)
-            && let Some(Stored { body, .. }) = counts_of(view, &repository, &digest)?
-        {
-            match body
-                .counts
-                .iter()
-                .take(worst.len())
-                .rposition(|count| *count > 0)
-            {
-                None if body.scanned_unix_ms == 0 => page.failed += 1,
-                None if !body.unsupported_os.is_empty() => page.unsupported += 1,
-                None => page.clean += 1,
-                Some(severity) => {
-                    worst[severity] += 1;
-                    ranked.insert((
-                        Reverse(severity_counts(&body.counts)),
-                        repository,
-                        digest,
-                        body.scanned_unix_ms,
-                    ));
+#[derive(Default)]
+struct Tally {
+    totals: ScanOverview,
+    worst: [u64; 5],
+    ranked: BTreeSet<(Reverse<SeverityCounts>, RepositoryName, Digest, u64)>,
+    groups: Vec<Group>,
+    group_of: HashMap<String, usize>,
+    teams: Vec<TeamFindings>,
+    team_of: HashMap<String, usize>,
+}
+
+impl Tally {
+    fn rank(&mut self, name: &RepositoryName, digest: Digest, result: &ScanResult) {
+        let counts = result.counts.iter().take(self.worst.len());
+        match counts.into_iter().rposition(|count| *count > 0) {
+            None if result.scanned_unix_ms == 0 => self.totals.failed += 1,
+            None if !result.unsupported_os.is_empty() => self.totals.unsupported += 1,
+            None => self.totals.clean += 1,
+            Some(severity) => {
+                self.worst[severity] += 1;
+                let counts = Reverse(severity_counts(&result.counts));
+                self.ranked
+                    .insert((counts, name.clone(), digest, result.scanned_unix_ms));
+                if self.ranked.len() > RANKED_MAX {
+                    self.ranked.pop_last();
                 }
             }
-            if ranked.len() > end {
-                ranked.pop_last();
-                page.next = (end < RANKED_MAX).then_some(end as u64);
+        }
+        self.totals.truncated += u64::from(result.omitted.is_some());
+    }
+
+    /// Adds a finding to the group of its vulnerability, and returns that group's position.
+    fn group(&mut self, finding: Finding) -> usize {
+        let at = *self.group_of.entry(finding.id).or_insert(self.groups.len());
+        if at == self.groups.len() {
+            self.groups.push(Group::default());
+        }
+        let group = &mut self.groups[at];
+        group.severity = group.severity.max(finding.severity);
+        group.has_fix |= !finding.fixed.is_empty();
+        if group.packages.len() < NAMED_MAX {
+            group.packages.insert(finding.package);
+        }
+        at
+    }
+
+    fn add(
+        &mut self,
+        view: &dyn MetadataView,
+        name: &RepositoryName,
+        team: impl FnOnce() -> String,
+    ) -> Result<(), ViewError> {
+        let mut images = BTreeMap::<Digest, Vec<usize>>::new();
+        for digest in query::manifest_digests(view, name, None)? {
+            let result = result(view, name, &digest)?;
+            if result == ScanResult::default() {
+                continue;
+            }
+            self.rank(name, digest, &result);
+            if !result.findings.is_empty() {
+                // The platforms of an index count as one image.
+                let index = query::referencing(view, name, &digest, 1)?.pop();
+                let groups = images.entry(index.unwrap_or(digest)).or_default();
+                groups.extend(result.findings.into_iter().map(|one| self.group(one)));
+                groups.sort_unstable();
+                groups.dedup();
             }
         }
+        if images.is_empty() {
+            return Ok(());
+        }
+        let team = team();
+        let at = *self.team_of.entry(team.clone()).or_insert(self.teams.len());
+        if at == self.teams.len() {
+            self.teams.push(TeamFindings {
+                team,
+                ..TeamFindings::default()
+            });
+        }
+        self.teams[at].images += images.len() as u64;
+        for group in images.into_values().flatten() {
+            self.groups[group].images += 1;
+            self.groups[group].teams.insert(at);
+        }
         Ok(())
-    })?;
-    for (Reverse(findings), repository, digest, scanned_unix_ms) in ranked.into_iter().skip(skip) {
-        page.images.push(ScannedImage {
-            tags: tags_above(view, &repository, digest)?,
-            repository: repository.to_string(),
-            digest: digest.to_string(),
-            findings: Some(findings),
-            scanned_unix_ms,
-        });
     }
-    Ok(ScanOverview {
-        worst: Some(severity_counts(&worst)),
-        ..page
-    })
+
+    fn finish(mut self) -> Overview {
+        let mut counts = vec![[0; 5]; self.teams.len()];
+        let mut groups = Vec::from_iter(
+            self.group_of
+                .into_iter()
+                .map(|(id, at)| (id, &self.groups[at])),
+        );
+        for (_, group) in &groups {
+            let severity = usize::try_from(group.severity).unwrap_or(0).min(4);
+            group
+                .teams
+                .iter()
+                .for_each(|team| counts[*team][severity] += 1);
+        }
+        groups.sort_by(|(id, one), (other_id, other)| {
+            (other.severity, other.images, id).cmp(&(one.severity, one.images, other_id))
+        });
+        let shown = |(id, group): (String, &Group)| VulnerabilityGroup {
+            id,
+            severity: severity_name(group.severity).to_owned(),
+            packages: group.packages.iter().cloned().collect(),
+            has_fix: group.has_fix,
+            images: group.images,
+            teams: Vec::from_iter(
+                group
+                    .teams
+                    .iter()
+                    .take(NAMED_MAX)
+                    .map(|at| self.teams[*at].team.clone()),
+            ),
+            team_count: group.teams.len() as u64,
+        };
+        let vulnerabilities = groups.into_iter().take(RANKED_MAX).map(shown).collect();
+        for (team, counts) in self.teams.iter_mut().zip(counts) {
+            team.vulnerabilities = Some(severity_counts(&counts));
+        }
+        self.teams.sort_by_key(|team| Reverse(team.vulnerabilities));
+        self.teams.truncate(TEAMS_MAX);
+        Overview {
+            totals: ScanOverview {
+                worst: Some(severity_counts(&self.worst)),
+                teams: self.teams,
+                ..self.totals
+            },
+            ranked: self.ranked.into_iter().collect(),
+            vulnerabilities,
+        }
+    }
+}
+
+/// The findings of many images. It has the 10,000 worst images, and the 10,000 worst vulnerabilities.
+pub struct Overview {
+    totals: ScanOverview,
+    ranked: Vec<(Reverse<SeverityCounts>, RepositoryName, Digest, u64)>,
+    vulnerabilities: Vec<VulnerabilityGroup>,
+}
+
+impl Overview {
+    /// Reads the scan results of the repositories that match `within` and pass `is_wanted`.
+    pub fn read(
+        view: &dyn MetadataView,
+        within: &[RepositoryPattern],
+        is_wanted: impl Fn(&RepositoryName) -> bool,
+        team_of: impl Fn(&RepositoryName) -> String,
+    ) -> Result<Overview, ViewError> {
+        let mut tally = Tally::default();
+        if !resource::list::<ScanResults>(view, "", None, 1)?.is_empty() {
+            for name in query::matching_repositories(view, within, None, usize::MAX)? {
+                if is_wanted(&name) {
+                    tally.add(view, &name, || team_of(&name))?;
+                }
+            }
+        }
+        Ok(tally.finish())
+    }
+
+    /// Returns the totals, with the first `limit` vulnerabilities and no images.
+    pub fn groups(&self, limit: usize) -> ScanOverview {
+        ScanOverview {
+            vulnerabilities: self.vulnerabilities.iter().take(limit).cloned().collect(),
+            ..self.totals.clone()
+        }
+    }
+
+    /// Returns the totals, with the images and the vulnerabilities that follow the first `skip` of each.
+    pub fn page(&self, view: &dyn MetadataView, skip: usize) -> Result<ScanOverview, ViewError> {
+        let end = skip.saturating_add(PAGE);
+        let next = |count: usize| (end < count).then_some(end as u64);
+        let mut page = ScanOverview {
+            next: next(self.ranked.len()),
+            vulnerabilities: self
+                .vulnerabilities
+                .iter()
+                .skip(skip)
+                .take(PAGE)
+                .cloned()
+                .collect(),
+            next_vulnerabilities: next(self.vulnerabilities.len()),
+            ..self.totals.clone()
+        };
+        for (Reverse(findings), repository, digest, scanned_unix_ms) in
+            self.ranked.iter().skip(skip).take(PAGE)
+        {
+            page.images.push(ScannedImage {
+                tags: tags_above(view, repository, *digest)?,
+                repository: repository.to_string(),
+                digest: digest.to_string(),
+                findings: Some(*findings),
+                scanned_unix_ms: *scanned_unix_ms,
+            });
+        }
+        Ok(page)
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use metadata::policy::{ScanResults, image_name};
-    use metadata::resource;
+    use metadata::policy::image_name;
     use metadata::testing::images::Images;
     use metadata::view::Counted;
-    use proto::resource::ScanResult;
 
     use super::*;
+
+    fn overview(
+        view: &dyn MetadataView,
+        within: &str,
+        skip: usize,
+        is_wanted: bool,
+    ) -> ScanOverview {
+        let team_of = |name: &RepositoryName| name.as_str().split('/').next().unwrap().to_owned();
+        let read = Overview::read(view, &[within.parse().unwrap()], |_| is_wanted, team_of);
+        read.unwrap().page(view, skip).unwrap()
+    }
+
+    #[test]
+    fn an_index_counts_once_for_each_vulnerability_of_its_platforms() {
+        let mut images = Images::new("shop/api");
+        let scanned = |images: &Images, body: &str, findings: &[(&str, i32, &str)]| {
+            images.push(images.image(body, &[], &[]));
+            let finding = |&(id, severity, package): &(&str, i32, &str)| Finding {
+                id: id.to_owned(),
+                severity,
+                package: package.to_owned(),
+                ..Finding::default()
+            };
+            let result = ScanResult {
+                scanned_unix_ms: 1,
+                findings: findings.iter().map(finding).collect(),
+                ..ScanResult::default()
+            };
+            let name = image_name(&images.name, &Images::digest(body));
+            images.apply(resource::put::<ScanResults>(&name, result, None).unwrap());
+        };
+        scanned(
+            &images,
+            "amd64",
+            &[("CVE-1", 4, "ssl"), ("CVE-1", 4, "crypto")],
+        );
+        scanned(
+            &images,
+            "arm64",
+            &[("CVE-1", 4, "ssl"), ("CVE-2", 1, "zip")],
+        );
+        images.push(images.index("index", &["amd64", "arm64"], &["v1"]));
+        images.name = RepositoryName::parse("blog/web").unwrap();
+        scanned(&images, "web", &[("CVE-2", 1, "zip")]);
+        let page = overview(&images.log.snapshot(), "*", 0, true);
+        let groups = page.vulnerabilities.iter().map(|one| {
+            format!(
+                "{} {} {} {:?} {:?}",
+                one.id, one.severity, one.images, one.packages, one.teams
+            )
+        });
+        assert_eq!(
+            Vec::from_iter(groups),
+            [
+                r#"CVE-1 critical 1 ["crypto", "ssl"] ["shop"]"#,
+                r#"CVE-2 low 2 ["zip"] ["blog", "shop"]"#
+            ]
+        );
+        let teams = page
+            .teams
+            .iter()
+            .map(|one| (one.team.as_str(), one.images, one.vulnerabilities.unwrap()));
+        assert_eq!(
+            Vec::from_iter(teams),
+            [
+                ("shop", 1, severity_counts(&[0, 1, 0, 0, 1])),
+                ("blog", 1, severity_counts(&[0, 1]))
+            ]
+        );
+    }
 
     #[test]
     fn one_critical_finding_outranks_any_number_of_lesser_ones() {
@@ -161,7 +366,7 @@ mod tests {
             );
         }
         let view = images.log.snapshot();
-        let [first, second] = [0, 50].map(|skip| overview(&view, None, skip, |_| true).unwrap());
+        let [first, second] = [0, 50].map(|skip| overview(&view, "*", skip, true));
         assert_eq!(
             [0, 1].map(|at| first.images[at].tags[0].as_str()),
             ["v3", "v59"]
@@ -172,13 +377,13 @@ mod tests {
         );
         assert_eq!(first.worst, Some(severity_counts(&[0, 0, 0, 58, 1])));
         assert_eq!(
-            overview(&view, None, 0, |_| false).unwrap().worst,
+            overview(&view, "*", 0, false).worst,
             Some(SeverityCounts::default())
         );
 
         let of_team = |pattern: &str| {
-            let (view, within) = (Counted::new(&view), [pattern.parse().unwrap()]);
-            let page = overview(&view, Some(&within), 0, |_| true).unwrap();
+            let view = Counted::new(&view);
+            let page = overview(&view, pattern, 0, true);
             (page, view.reads())
         };
         assert_eq!(of_team("app").0, first);

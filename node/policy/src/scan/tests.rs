@@ -273,7 +273,14 @@ async fn the_search_and_the_overview_list_borrowed_results() {
         }));
     assert_eq!(site.found("").0, ["promoted"]);
     let view = site.fixture.images.log.snapshot();
-    let page = overview(&view, None, 0, |name| name.as_str() != "hidden").unwrap();
+    let is_wanted = |name: &RepositoryName| name.as_str() != "hidden";
+    let read = Overview::read(
+        &view,
+        &["*".parse().unwrap()],
+        is_wanted,
+        ToString::to_string,
+    );
+    let page = read.unwrap().page(&view, 0).unwrap();
     assert_eq!((page.images.len(), page.clean), (1, 1));
     assert_eq!(page.images[0].repository, "promoted");
 }

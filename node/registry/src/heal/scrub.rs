@@ -144,11 +144,14 @@ impl Registry {
     /// no other node can mend: an operator must replace it.
     async fn scrub_manifests(&self) -> Result<()> {
         let mut after: Option<(RepositoryId, Digest)> = None;
+        let mut damaged = std::collections::BTreeSet::new();
         loop {
             let page = self
                 .look(|view| query::manifest_bodies(view, after, MANIFESTS, MANIFESTS_BYTES))?
                 .value;
             let Some(last) = page.last() else {
+                // A manifest that an earlier pass found may have been purged, or replaced by a snapshot.
+                self.heal.memory().damaged_manifests = damaged;
                 return Ok(());
             };
             after = Some((last.repository, last.digest));
@@ -158,6 +161,7 @@ impl Registry {
                 if Digest::of(manifest.digest.algorithm(), &manifest.body) != manifest.digest {
                     tracing::error!(digest = %manifest.digest, "a manifest in the state of this node is damaged");
                     self.heal.memory().damaged_manifests.insert(manifest.digest);
+                    damaged.insert(manifest.digest);
                 }
             }
             self.heal.scrub_pacer.take(bytes).await;

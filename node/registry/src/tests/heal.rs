@@ -443,7 +443,7 @@ async fn a_damaged_manifest_is_found_named_and_alarms() {
     let manifest = push_image(registry, &repository(), "v1", 1).await;
     let (key, mut body) = cluster.first_record(&key::table(Table::ManifestBody));
     body[0] ^= 1;
-    cluster.log.damage(key, Some(body));
+    cluster.log.damage(key.clone(), Some(body));
     registry.start_scrub();
     eventually("it is named", || async {
         let status = registry.scrub_status().await.unwrap();
@@ -457,6 +457,12 @@ async fn a_damaged_manifest_is_found_named_and_alarms() {
     cluster.start(NodeId(1), blobs);
     eventually("a restarted node finds it again", || async {
         cluster.registry(1).alarm().is_some()
+    })
+    .await;
+    cluster.log.damage(key, Some(manifest.to_vec()));
+    eventually("a pass that finds it intact ends the alarm", || async {
+        cluster.registry(1).start_scrub();
+        cluster.registry(1).alarm().is_none()
     })
     .await;
 }

@@ -153,6 +153,7 @@ impl Spread {
     /// and [`ReplicationError::NodesFull`] at once.
     pub async fn finish(&mut self, end: PushEnd) -> Result<Copies, ReplicationError> {
         let target = state::target(self.replication.log.as_ref(), &self.repository)?;
+        let _wait = runtime::Awaited::Peer.begin();
         self.end.send_replace(Some(end));
         // A node that came back meanwhile counts its copy, too: it is pinned. One that left meanwhile counts it still.
         self.counts_own |= target.counts_own();

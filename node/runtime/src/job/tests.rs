@@ -135,3 +135,17 @@ async fn a_run_that_nothing_wakes_hangs_and_a_long_one_does_not() {
     }
     assert_eq!(hung_for(), None);
 }
+
+#[tokio::test]
+async fn a_fleeting_job_is_listed_for_a_while_after_each_failure() {
+    let time = crate::ManualClock::new(0);
+    let work = Shutdown::with_clock(time.clock());
+    let job = Job::new(&work, "upstream:hub", "fetch", Duration::ZERO).fleeting();
+    for _ in 0..2 {
+        job.progress().stalled("fetch", "refused");
+        for listed in [1, 0] {
+            time.advance(Duration::from_mins(10));
+            assert_eq!(work.jobs().list().len(), listed);
+        }
+    }
+}

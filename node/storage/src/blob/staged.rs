@@ -284,6 +284,7 @@ impl StagedBlob {
         let Some(in_flight) = &mut self.in_flight else {
             return Ok(());
         };
+        let _wait = runtime::Awaited::Disk.begin();
         let outcome = in_flight.await;
         self.in_flight = None;
         let done = match outcome {

@@ -35,6 +35,7 @@ pub(super) fn start<T: Send + 'static>(
 pub(super) async fn run<T: Send + 'static>(
     job: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
+    let _wait = runtime::Awaited::Disk.begin();
     start(turn().await, job).await
 }
 

@@ -2,12 +2,14 @@
 
 use std::slice::from_ref;
 
-use access::kinds::{Memberships, Users};
+use access::kinds::Memberships;
 use admin::{Change, ListedToken};
 use axum::extract::{Path, Query};
 use axum::{Extension, Json};
 use metadata::resource::Stored;
-use proto::admin::{AccessChange, CreateTokenReply, CreateTokenRequest, RepositoryAccess};
+use proto::admin::{
+    AccessChange, CreateTokenReply, CreateTokenRequest, ListedUser, QuotaUse, RepositoryAccess,
+};
 use proto::resource::{self as pb, Grant, Membership};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -51,11 +53,9 @@ struct Caller {
     owns: Vec<String>,
     /// True if the caller has the role `auditor`.
     is_auditor: bool,
-}
-
-#[derive(Serialize, ToSchema)]
-struct User {
-    name: String,
+    /// The quotas that apply to the repositories to which the caller may push. Omitted for administrators.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    quotas: Vec<QuotaUse>,
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -136,17 +136,18 @@ pub(super) fn changed(outcome: admin::Result<Change>) -> Result<Json<AccessChang
 
 /// Get the caller's identity.
 #[utoipa::path(get, path = "/whoami", tag = "accounts", responses((status = OK, body = Caller)))]
-async fn get_caller(call: Extension<Call>) -> Json<Caller> {
+async fn get_caller(call: Extension<Call>) -> Result<Json<Caller>> {
     let principal = call
         .who
         .session()
         .map(|session| session.principal().to_owned());
-    Json(Caller {
+    Ok(Json(Caller {
         principal,
         is_admin: call.who.authorize().is_ok(),
         owns: call.who.teams(),
         is_auditor: call.who.is_auditor(),
-    })
+        quotas: call.services.admin.own_quotas(&call.who)?,
+    }))
 }
 
 /// List who has a role on a repository, including through groups and patterns.
@@ -163,16 +164,19 @@ async fn list_repository_access(
     ))
 }
 
-/// List local users.
-#[utoipa::path(get, path = "/users", tag = "accounts", params(After), responses((status = OK, body = inline(Page<User>))))]
-async fn list_users(call: Extension<Call>, Query(after): Query<After>) -> Result<Json<Page<User>>> {
-    page(
-        call.services
-            .admin
-            .list::<Users>(&call.who, after.after.as_deref())
-            .await?,
-        |stored| User { name: stored.name },
-    )
+/// List local users, and the users who have logged in through another login source.
+#[utoipa::path(get, path = "/users", tag = "accounts", params(After), responses((status = OK, body = inline(Page<ListedUser>))))]
+async fn list_users(
+    call: Extension<Call>,
+    Query(after): Query<After>,
+) -> Result<Json<Page<ListedUser>>> {
+    let items = call
+        .services
+        .admin
+        .users(&call.who, after.after.as_deref())
+        .await?;
+    let next = items.get(admin::PAGE - 1).map(|last| last.name.clone());
+    Ok(Json(Page { items, next }))
 }
 
 /// Add a local user.

@@ -98,8 +98,8 @@ struct Restored {
 
 #[derive(Deserialize, IntoParams)]
 struct Find {
-    /// The text to search for: part of a repository name or tag, `REPOSITORY:TAG`, a digest, or the first 12 digits of
-    /// a digest. The digest of a platform manifest or a layer finds the images that use it.
+    /// The text to search for: part of a repository name or tag, `REPOSITORY:TAG`, at least 12 digits of a digest, or
+    /// at least 7 digits of a source commit. The digest of a platform manifest or a layer finds the images that use it.
     q: String,
     /// The pagination cursor: the `next` value of the previous page.
     after: Option<String>,
@@ -109,7 +109,7 @@ struct Find {
     by_version: Option<bool>,
 }
 
-/// Search the repositories that the caller may pull, by name, tag or digest.
+/// Search the repositories that the caller may pull, by name, tag, digest or source commit.
 #[utoipa::path(get, path = "/images", tag = "content", params(Find), responses((status = OK, body = FoundImages)))]
 async fn find_images(call: Extension<Call>, Query(find): Query<Find>) -> Result<Json<FoundImages>> {
     let request = FindImagesRequest {

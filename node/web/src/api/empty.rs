@@ -10,12 +10,13 @@ use serde_json::Value;
 
 /// The parameters that may be empty without a warning: free text, and parameters whose empty value has a documented
 /// meaning.
-const ACCEPTED: [&str; 6] = [
+const ACCEPTED: [&str; 7] = [
     "after",
     "ca_pem",
     "description",
     "format",
     "password",
+    "readme",
     "reason",
 ];
 /// The maximum number of warnings in a response. They may be sent as headers, and some proxies accept only 4 KiB of

@@ -3,6 +3,7 @@
 mod accounts;
 mod content;
 pub(super) mod empty;
+mod images;
 mod maintenance;
 mod operations;
 mod plans;
@@ -23,6 +24,7 @@ const DESCRIPTION: &str = "Repositories, accounts, events and operations of an A
 /// Returns the REST API's router, and a description of each of its write operations.
 pub(super) fn router() -> (Router, Vec<Operation>) {
     let routes = content::routes()
+        .merge(images::routes())
         .merge(accounts::routes())
         .merge(maintenance::routes())
         .merge(settings::routes())

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use admin::EventFilter;
+use admin::catalog::Accuracy;
 use admin::cluster::ClusterMap;
 use admin::gc::DryRun;
 use axum::extract::{Path, Query};
@@ -68,6 +69,22 @@ struct Requests {
     kind: Option<String>,
     /// The maximum number of requests to return: 50 by default, at most 1000.
     limit: Option<u32>,
+    /// With `account`, the busiest accounts of the last five minutes are listed instead of requests.
+    #[param(inline)]
+    by: Option<RequestsBy>,
+}
+
+#[derive(Deserialize, ToSchema, PartialEq)]
+#[serde(rename_all = "lowercase")]
+enum RequestsBy {
+    Account,
+}
+
+#[derive(Deserialize, ToSchema, PartialEq)]
+#[serde(rename_all = "lowercase")]
+enum UsageBy {
+    Repository,
+    Team,
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -77,6 +94,11 @@ struct Usage {
     pattern: Option<String>,
     /// The maximum number of repositories to list: 100 by default, at most 10,000.
     limit: Option<usize>,
+    /// With `team`, the report lists teams and their growth instead of categories, repositories and nodes.
+    #[param(inline)]
+    by: Option<UsageBy>,
+    /// The number of days of each team's history: 30 by default, at most 400.
+    days: Option<u32>,
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -106,6 +128,10 @@ struct Audit {
     action: Option<String>,
     /// Filters by the changed object, with a pattern such as `team/*`.
     target: Option<String>,
+    /// Only events from this time on. The time is in UTC, such as `2026-12-24` or `2026-12-24T18:00:00Z`.
+    from: Option<String>,
+    /// Only events before this time. A date includes the whole day.
+    until: Option<String>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -150,13 +176,14 @@ async fn list_requests(
         request_id: wanted.id.unwrap_or_default(),
         kind: wanted.kind.unwrap_or_default(),
         limit: wanted.limit.unwrap_or(0),
+        by_account: wanted.by == Some(RequestsBy::Account),
     };
     Ok(Json(
         call.services.cluster.requests(&call.who, &wanted).await?,
     ))
 }
 
-/// Get storage usage by category, by repository and by node.
+/// Get storage usage by category, by repository and by node, or by team.
 #[utoipa::path(get, path = "/usage", tag = "operations", params(Usage), responses((status = OK, body = UsageReport)))]
 async fn get_usage(
     call: Extension<Call>,
@@ -166,12 +193,14 @@ async fn get_usage(
         wanted.pattern.unwrap_or_default(),
         wanted.limit.unwrap_or(PAGE),
     );
-    Ok(Json(
-        call.services
-            .catalog
-            .usage(&call.who, &pattern, limit)
-            .await?,
-    ))
+    let (catalog, days) = (&call.services.catalog, wanted.days.unwrap_or(0));
+    Ok(Json(if wanted.by == Some(UsageBy::Team) {
+        catalog
+            .usage_by_team(&call.who, &pattern, (limit, days), Accuracy::Exact)
+            .await?
+    } else {
+        catalog.usage(&call.who, &pattern, limit).await?
+    }))
 }
 
 /// Get the state of garbage collection.
@@ -268,7 +297,10 @@ async fn list_audit_events(
         principal,
         action,
         target,
-        ..EventFilter::default()
+        ..call.services.admin.events_between(
+            &wanted.from.unwrap_or_default(),
+            &wanted.until.unwrap_or_default(),
+        )?
     };
     let page = call
         .services

@@ -237,18 +237,20 @@ struct Ranked {
     skip: Option<usize>,
 }
 
-/// List the images with findings, worst first.
+/// List the findings by image, by vulnerability and by team, worst first.
 #[utoipa::path(get, path = "/vulnerabilities", tag = "policies", params(Ranked), responses((status = OK, body = ScanOverview)))]
 async fn list_vulnerable_images(
     call: Extension<Call>,
     Query(page): Query<Ranked>,
 ) -> Result<Json<ScanOverview>> {
     let (catalog, search) = (&call.services.catalog, page.q.unwrap_or_default());
-    Ok(Json(
-        catalog
-            .vulnerabilities(&call.who, &search, page.skip.unwrap_or(0))
-            .await?,
-    ))
+    let found = catalog.vulnerabilities(
+        &call.who,
+        &search,
+        page.skip.unwrap_or(0),
+        admin::catalog::Accuracy::Exact,
+    );
+    Ok(Json(found.await?.0))
 }
 
 /// List the images affected by a vulnerability, given a vulnerability ID or a package name.

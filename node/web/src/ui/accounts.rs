@@ -2,7 +2,7 @@
 
 use std::slice::from_ref;
 
-use access::kinds::{Disabled, Grants, Memberships, Robots, Users};
+use access::kinds::{Disabled, Grants, Memberships, Robots};
 use access::{AccessError, Credentials};
 use admin::{AdminError, ListedToken, Principal};
 use askama::Template;
@@ -11,7 +11,7 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use axum::{Extension, Form, Router};
 use metadata::resource::{Invalid, Kind, Stored};
-use proto::admin::{ApplyRequest, CreateTokenReply, CreateTokenRequest};
+use proto::admin::{ApplyRequest, CreateTokenReply, CreateTokenRequest, ListedUser};
 use proto::resource as pb;
 use serde::Deserialize;
 
@@ -134,7 +134,6 @@ macro_rules! list_page {
         }
     };
 }
-list_page!(users, UsersPage, Users, "Users", "users.html", disabled);
 list_page!(
     robots,
     RobotsPage,
@@ -145,6 +144,30 @@ list_page!(
 );
 list_page!(groups, GroupsPage, Memberships, "Groups", "groups.html");
 list_page!(grants, GrantsPage, Grants, "Grants", "grants.html");
+
+#[derive(Template)]
+#[template(path = "users.html")]
+struct UsersPage {
+    items: Vec<ListedUser>,
+    draft: Draft,
+    disabled: Vec<String>,
+    next: Option<String>,
+}
+
+async fn users(call: Extension<Call>, Query(after): Query<After>) -> Result<Response> {
+    let items = call
+        .services
+        .admin
+        .users(&call.who, after.after.as_deref())
+        .await?;
+    let content = UsersPage {
+        next: items.get(admin::PAGE - 1).map(|last| last.name.clone()),
+        items,
+        draft: call.draft.clone(),
+        disabled: disabled_accounts(&call).await?,
+    };
+    page("Users", SECTION, &content)
+}
 
 async fn change_user(call: Extension<Call>, Form(fields): Form<Fields>) -> Result<Response> {
     let (admin, who, name) = (&call.services.admin, &call.who, fields.name.trim());

@@ -1,28 +1,26 @@
-//! UI pages for a single repository, its tags and its images.
+//! UI pages for the history of tags and for untagged and deleted images, and the forms that delete and restore them.
 
 use admin::AdminError;
-use admin::catalog::{self, DeletedPage, History, SORTED_MAX, TagOrder, TagView};
+use admin::catalog::{self, DeletedPage, History};
 use askama::Template;
 use axum::extract::{Path, Query};
-use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::response::Response;
 use axum::routing::{get, post};
 use axum::{Extension, Form, Router};
 use oci::RepositoryName;
-use proto::admin::{ManifestPage, Repository, RepositoryAccess, TagPage};
+use proto::admin::ManifestPage;
 use serde::Deserialize;
 
-use super::page::{described, page, redirect};
+use super::page::{page, redirect};
 use super::show::{ShowNumber as _, ShowText as _};
 use crate::call::Call;
-use crate::draft::Draft;
 use crate::error::Result;
 
-const PAGE: usize = 50;
-const SECTION: &str = "repositories";
+pub(super) const PAGE: usize = 50;
+pub(super) const SECTION: &str = "repositories";
 
 pub(super) fn routes() -> Router {
     let repository = Router::new()
-        .route("/", get(tags).post(describe))
         .route("/-/delete", post(delete_repository))
         .route("/-/tags", post(delete_tags))
         .route("/-/tags/{tag}", get(history))
@@ -42,8 +40,6 @@ struct Wanted {
     q: String,
     after: Option<String>,
     before: Option<u64>,
-    all: bool,
-    sort: Option<TagOrder>,
 }
 
 impl Wanted {
@@ -68,9 +64,9 @@ pub(super) struct Scope {
     pub(super) may_delete: bool,
     /// The pattern of the repository's namespace, used to link to the namespace page. `None` if the user may not open
     /// that page.
-    namespace: Option<String>,
+    pub(super) namespace: Option<String>,
     may_move: bool,
-    may_restore: bool,
+    pub(super) may_restore: bool,
 }
 
 impl Scope {
@@ -98,124 +94,6 @@ impl Scope {
             may_restore: call.who.require_restore(&parsed).is_ok(),
         })
     }
-}
-
-#[derive(Template)]
-#[template(path = "tags.html")]
-struct TagsPage<'a> {
-    scope: Scope,
-    repository: Repository,
-    list: TagPage,
-    /// Who has access to the repository, or `None` if the user may not see that.
-    access: Option<RepositoryAccess>,
-    quotas: Vec<admin::QuotaUse>,
-    wanted: Wanted,
-    can_sort: bool,
-    draft: &'a Draft,
-    sort: &'static str,
-    host: &'a str,
-}
-
-impl TagsPage<'_> {
-    /// Returns the search text as a tag, if it is a valid tag name and the search found nothing.
-    fn missing_tag(&self) -> Option<oci::Tag> {
-        let tag = oci::Tag::parse(self.wanted.q.trim()).ok();
-        tag.filter(|_| self.list.tags.is_empty())
-    }
-}
-
-#[derive(Template)]
-#[template(path = "audited_repository.html")]
-struct AuditedRepositoryPage {
-    scope: Scope,
-    access: RepositoryAccess,
-}
-
-/// Returns true if the caller can see the repository only through the `auditor` role, and may not pull from it.
-fn is_only_audited(call: &Call, name: &str) -> bool {
-    let may_pull = |name| call.who.require(&name, access::Role::Pull).is_ok();
-    call.who.is_auditor() && !RepositoryName::parse(name).is_ok_and(may_pull)
-}
-
-async fn audited_repository(call: &Call, name: &str) -> Result<Response> {
-    let content = AuditedRepositoryPage {
-        scope: Scope::of(call, name)?,
-        access: call
-            .services
-            .admin
-            .repository_access(&call.who, name)
-            .await?,
-    };
-    page(name, SECTION, &content)
-}
-
-/// Returns true if the caller may list a repository whose name starts with `name` and a slash.
-async fn is_namespace(call: &Call, name: &str) -> bool {
-    let query = catalog::Query {
-        search: format!("{name}/*"),
-        after: None,
-        limit: 1,
-    };
-    let listed = call.services.catalog.repositories(&call.who, query, false);
-    RepositoryName::parse(name).is_ok()
-        && listed.await.is_ok_and(|page| !page.repositories.is_empty())
-}
-
-async fn tags(
-    call: Extension<Call>,
-    Path(name): Path<String>,
-    Query(wanted): Query<Wanted>,
-) -> Result<Response> {
-    let repository = match call.services.catalog.repository(&call.who, &name).await {
-        Err(_) if is_namespace(&call, &name).await => {
-            return Ok(Redirect::to(&format!("/ui/?q={name}/*")).into_response());
-        }
-        Err(_) if is_only_audited(&call, &name) => return audited_repository(&call, &name).await,
-        repository => repository?,
-    };
-    // Stay 20% below the limit for sorting, because the tag count may be a few seconds old.
-    let can_sort = repository.tags <= (SORTED_MAX * 4 / 5) as u64;
-    let order = wanted.sort.unwrap_or(if can_sort {
-        TagOrder::Pushed
-    } else {
-        TagOrder::Name
-    });
-    let how = TagView {
-        order,
-        is_folded: !wanted.all,
-        is_plain: false,
-    };
-    let list = call
-        .services
-        .catalog
-        .tags_as(&call.who, &name, wanted.query(), how)
-        .await?;
-    let sort = match order {
-        TagOrder::Name => "name",
-        TagOrder::Pushed => "pushed",
-        TagOrder::Version => "version",
-    };
-    let access = call
-        .services
-        .admin
-        .repository_access(&call.who, &name)
-        .await;
-    page(
-        &name,
-        SECTION,
-        &TagsPage {
-            scope: Scope::of(&call, &name)?,
-            repository,
-            list,
-            access: access.ok(),
-            quotas: call.services.admin.quota_warnings(&call.who, &name)?,
-            wanted,
-            can_sort,
-            sort,
-            draft: &call.draft,
-            host: call.host(),
-        },
-    )
 }
 
 /// Returns the shell command that pulls an artifact of this kind. `reference` must be a valid tag or digest, because it
@@ -262,28 +140,6 @@ async fn untagged(
             scope: Scope::of(&call, &name)?,
             list,
         },
-    )
-}
-
-#[derive(Deserialize)]
-struct Description {
-    description: String,
-}
-
-async fn describe(
-    call: Extension<Call>,
-    Path(name): Path<String>,
-    Form(fields): Form<Description>,
-) -> Result<Response> {
-    let saved = call
-        .services
-        .catalog
-        .set_description(&call.who, &name, &fields.description)
-        .await;
-    redirect(
-        &call,
-        &Scope::of(&call, &name)?.url,
-        described(saved, "Saved the description.".to_owned()),
     )
 }
 

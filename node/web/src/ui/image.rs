@@ -1,7 +1,8 @@
-//! UI handlers for the image page, file downloads and the vulnerability overview.
+//! UI handlers for the image page and file downloads.
 
 use admin::catalog::{Attachment, Image, Layer};
 use askama::Template;
+use askama::filters::Safe;
 use axum::body::Body;
 use axum::extract::{Path, Query};
 use axum::response::{IntoResponse as _, Response};
@@ -10,12 +11,13 @@ use axum::{Extension, Router};
 use http::header::{CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_TYPE};
 use policy::scan::parse_severity;
 use proto::admin::{
-    AffectedImages, ExplainImageRequest, ImageExplanation, ImageVerdict, ScanOverview, ShownFinding,
+    ExplainImageRequest, ImageExplanation, ImageVerdict, ReadmeReply, ShownFinding,
 };
 use responses::HttpError;
 use serde::Deserialize;
 
 use super::content::{Scope, kind_of, pull_command};
+use super::markdown;
 use super::page::{page, redirect};
 use super::show::{ShowNumber as _, ShowText as _};
 use crate::call::Call;
@@ -34,19 +36,16 @@ pub(super) fn routes() -> Router {
             "/ui/repositories/{name}/-/files/{digest}/{file}",
             get(download),
         )
-        .route("/ui/vulnerabilities", get(vulnerabilities))
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Wanted {
     q: String,
-    repository: String,
     /// The lowest severity of the findings to show.
     severity: String,
     fixable: bool,
     skip: usize,
-    after: String,
     /// The account whose access the page explains. If empty, it is the current user.
     #[serde(rename = "as")]
     principal: String,
@@ -69,6 +68,10 @@ struct ImagePage<'a> {
     scope: Scope,
     reference: &'a str,
     image: Image,
+    /// The files of a chart or a model, and the README among them as HTML.
+    files: ReadmeReply,
+    readme: Option<Safe<String>>,
+    sees_pullers: bool,
     verdict: ImageVerdict,
     /// The explanation of the image's state, or an error message if it could not be determined.
     explanation: std::result::Result<ImageExplanation, String>,
@@ -180,12 +183,18 @@ async fn image(
         .inspect(&call.who, &name, &image.digest)
         .await
         .unwrap_or_default();
-    let matching = verdict
-        .scans
-        .iter()
-        .flat_map(|scan| &scan.findings)
-        .filter(|one| wanted.matches(one));
+    let findings = verdict.scans.iter().flat_map(|scan| &scan.findings);
+    let matching = findings.filter(|one| wanted.matches(one));
+    let repository = oci::RepositoryName::parse(&name)?;
+    let files = call
+        .services
+        .catalog
+        .readme(&call.who, &name, &image.digest)
+        .await?;
     let content = ImagePage {
+        readme: markdown::render(&files.readme).await?,
+        files,
+        sees_pullers: call.who.sees_pullers(&repository),
         findings: matching
             .clone()
             .skip(wanted.skip)
@@ -200,7 +209,7 @@ async fn image(
         explanation: explanation.map_err(|error| HttpError::from(error).message().to_owned()),
         may_ask_as: call.who.is_manager(),
         wanted,
-        may_scan: governance.may_scan(&call.who, &oci::RepositoryName::parse(&name)?),
+        may_scan: governance.may_scan(&call.who, &repository),
         scope: Scope::of(&call, &name)?,
         reference: &reference,
         image,
@@ -233,40 +242,6 @@ async fn download(
         ),
     ];
     Ok((headers, Body::from_stream(bytes)).into_response())
-}
-
-#[derive(Template)]
-#[template(path = "vulnerabilities.html")]
-struct VulnerabilitiesPage {
-    wanted: Wanted,
-    found: AffectedImages,
-    overview: ScanOverview,
-}
-
-async fn vulnerabilities(call: Extension<Call>, Query(wanted): Query<Wanted>) -> Result<Response> {
-    let (mut found, mut overview) = Default::default();
-    if wanted.q.is_empty() {
-        overview = call
-            .services
-            .catalog
-            .vulnerabilities(&call.who, &wanted.repository, wanted.skip)
-            .await?;
-    } else {
-        found = call
-            .services
-            .governance
-            .find_vulnerability(&call.who, &wanted.q, &wanted.after)
-            .await?;
-    }
-    page(
-        "Vulnerabilities",
-        "vulnerabilities",
-        &VulnerabilitiesPage {
-            wanted,
-            found,
-            overview,
-        },
-    )
 }
 
 async fn request_scan(

@@ -2,15 +2,19 @@
 
 mod accounts;
 mod assets;
+mod audit;
+mod compare;
 mod confirm;
 mod content;
 mod image;
 mod image_actions;
 mod login;
 mod maintenance;
+mod markdown;
 mod namespaces;
 mod operations;
 mod page;
+mod plot;
 mod policies;
 mod releases;
 mod remotes;
@@ -18,7 +22,9 @@ mod repositories;
 mod settings;
 mod show;
 mod sites;
+mod tags;
 mod usage;
+mod vulnerabilities;
 
 use axum::Router;
 
@@ -29,6 +35,10 @@ pub(super) use self::page::frame;
 pub(super) fn router() -> Router {
     content::routes()
         .merge(repositories::routes())
+        .merge(tags::routes())
+        .merge(compare::routes())
+        .merge(vulnerabilities::routes())
+        .merge(audit::routes())
         .merge(login::routes())
         .merge(accounts::routes())
         .merge(operations::routes())

@@ -1,30 +1,31 @@
-//! UI pages on which the owners of a namespace manage its members, robots and tokens.
+//! UI pages on which the owners of a team manage its members, robots and tokens.
 
 use std::collections::BTreeMap;
 
-use admin::{AdminError, Namespace, catalog, name_prefix};
+use admin::{AdminError, Namespace, TeamEntry, catalog, name_prefix};
 use askama::Template;
 use axum::extract::Query;
 use axum::response::Response;
 use axum::routing::get;
 use axum::{Extension, Form, Router};
-use proto::admin::{CreateTokenRequest, RepositoryPage};
+use proto::admin::{CreateTokenRequest, RepositoryPage, TeamUsage};
 use serde::Deserialize;
 
 use super::accounts::show_token;
 use super::page::{described, page, redirect};
+use super::plot::Plot;
 use super::policies::{Tab, draft_of};
 use super::show::ShowNumber as _;
 use crate::call::Call;
 use crate::draft::Draft;
 use crate::error::Result;
 
-const SECTION: &str = "namespaces";
+const SECTION: &str = "teams";
 const REPOSITORIES_SHOWN: usize = 15;
 const TOKEN_LIFETIME_MS: u64 = 90 * 86_400_000;
 
 pub(super) fn routes() -> Router {
-    Router::new().route("/ui/namespaces", get(show).post(change))
+    Router::new().route("/ui/teams", get(show).post(change))
 }
 
 #[derive(Default, Deserialize)]
@@ -32,27 +33,35 @@ pub(super) fn routes() -> Router {
 struct Wanted {
     pattern: String,
     after: Option<String>,
+    days: u32,
 }
 
 #[derive(Template)]
-#[template(path = "namespaces.html")]
+#[template(path = "teams.html")]
 struct ListPage {
-    items: BTreeMap<String, Vec<String>>,
+    items: BTreeMap<String, TeamEntry>,
     is_admin: bool,
 }
 
 #[derive(Template)]
-#[template(path = "namespace.html")]
+#[template(path = "team.html")]
 struct NamespacePage<'a> {
     pattern: &'a str,
     prefix: String,
     team: Namespace,
+    usage: TeamUsage,
+    days: u32,
     list: RepositoryPage,
     draft: &'a Draft,
     is_admin: bool,
 }
 
 impl NamespacePage<'_> {
+    fn plot(&self) -> Plot {
+        let series = vec![("Size".to_owned(), self.usage.history.clone())];
+        Plot::of_sizes("Stored size", series, self.usage.limit_bytes)
+    }
+
     fn grants_by_member(&self) -> impl Iterator<Item = &[proto::resource::Grant]> {
         self.team.grants.chunk_by(|a, b| a.subject == b.subject)
     }
@@ -66,7 +75,7 @@ async fn show(call: Extension<Call>, Query(wanted): Query<Wanted>) -> Result<Res
     );
     if pattern.is_empty() {
         return page(
-            "Namespaces",
+            "Teams",
             SECTION,
             &ListPage {
                 items: admin.namespaces(&call.who).await?,
@@ -86,6 +95,12 @@ async fn show(call: Extension<Call>, Query(wanted): Query<Wanted>) -> Result<Res
             .catalog
             .repositories_of(&call.who, pattern, query)
             .await?,
+        usage: call
+            .services
+            .catalog
+            .team_usage(&call.who, pattern, wanted.days)
+            .await?,
+        days: wanted.days,
         prefix: name_prefix(pattern),
         pattern,
         draft: &call.draft,
@@ -142,7 +157,7 @@ async fn change(
         .parse::<metadata::pattern::RepositoryPattern>()
         .map_err(AdminError::from)?;
     let (back, role, name) = (
-        format!("/ui/namespaces?pattern={pattern}"),
+        format!("/ui/teams?pattern={pattern}"),
         &fields.role,
         fields.name.trim().to_lowercase(),
     );

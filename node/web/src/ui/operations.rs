@@ -1,16 +1,15 @@
-//! UI pages for the cluster, garbage collection, the audit log, webhooks and snapshots.
+//! UI pages for the cluster, garbage collection, webhooks and snapshots.
 
 use admin::cluster::{ClusterMap, MappedNode};
 use admin::gc::DryRun;
 use admin::snapshot::TrustedKeys;
-use admin::{EventFilter, EventPage};
 use askama::Template;
 use axum::extract::Query;
 use axum::response::Response;
 use axum::routing::{get, post};
 use axum::{Extension, Form, Router};
 use metadata::resource::Stored;
-use proto::admin::{AddWebhookRequest, GcStatusReply, JobStatus, WebhookStatus};
+use proto::admin::{AddWebhookRequest, DiskForecast, GcStatusReply, JobStatus, WebhookStatus};
 use proto::resource::{SnapshotRecord, TrustedKey};
 use serde::Deserialize;
 
@@ -21,7 +20,6 @@ use crate::call::Call;
 use crate::draft::Draft;
 use crate::error::Result;
 
-const AUDIT_PAGE: usize = 50;
 const SNAPSHOTS_SHOWN: usize = 50;
 
 pub(super) fn routes() -> Router {
@@ -31,7 +29,6 @@ pub(super) fn routes() -> Router {
         .route("/ui/gc/run", post(run_gc))
         .route("/ui/gc/pause", post(pause_gc))
         .route("/ui/gc/resume", post(resume_gc))
-        .route("/ui/audit", get(audit))
         .route("/ui/webhooks", get(webhooks).post(add_webhook))
         .route("/ui/webhooks/remove", post(remove_webhook))
         .route("/ui/webhooks/test", post(test_webhook))
@@ -42,6 +39,7 @@ pub(super) fn routes() -> Router {
 #[template(path = "cluster.html")]
 struct ClusterPage {
     map: ClusterMap,
+    forecast: Option<DiskForecast>,
 }
 
 impl ClusterPage {
@@ -106,6 +104,7 @@ async fn cluster(call: Extension<Call>) -> Result<Response> {
         "cluster",
         &ClusterPage {
             map: call.services.cluster.map(&call.who).await?,
+            forecast: call.services.catalog.forecast(&call.who)?,
         },
     )
 }
@@ -198,61 +197,6 @@ async fn resume_gc(call: Extension<Call>) -> Result<Response> {
             .await
             .map(|()| "Resumed garbage collection.".to_owned()),
     )
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct AuditFields {
-    principal: String,
-    action: String,
-    target: String,
-    before: Option<u64>,
-    scanner: bool,
-}
-
-#[derive(Template)]
-#[template(path = "audit.html")]
-struct AuditPage {
-    list: EventPage,
-    wanted: AuditFields,
-}
-
-/// Returns true if `text` is `REPOSITORY:TAG`. The name of an account looks the same, and begins the target of a grant.
-fn names_tag(text: &str) -> bool {
-    text.split_once(':').is_some_and(|(repository, tag)| {
-        !matches!(repository, "user" | "robot" | "group" | "anonymous")
-            && oci::RepositoryName::parse(repository).is_ok()
-            && oci::Tag::parse(tag).is_ok()
-    })
-}
-
-async fn audit(call: Extension<Call>, Query(wanted): Query<AuditFields>) -> Result<Response> {
-    // Treat text without a `*` as a substring search, since users often type only part of a name.
-    let pattern = |text: &str| {
-        if text.contains(['*', ',']) {
-            text.trim().to_owned()
-        } else {
-            format!("*{}*", text.trim())
-        }
-    };
-    // A tag must match to its end, or a search for `app:v3` would show who deleted `app:v30`.
-    let mut target = pattern(&wanted.target);
-    if names_tag(wanted.target.trim()) {
-        target.pop();
-    }
-    let filter = EventFilter {
-        principal: pattern(&wanted.principal),
-        action: pattern(&wanted.action),
-        target,
-        hides_scanner: !wanted.scanner && !wanted.principal.contains("scanner"),
-        since_unix_ms: 0,
-    };
-    let list = call
-        .services
-        .admin
-        .events(&call.who, &filter, wanted.before, AUDIT_PAGE)
-        .await?;
-    page("Audit log", "audit", &AuditPage { list, wanted })
 }
 
 #[derive(Default, Deserialize)]

@@ -62,7 +62,7 @@ struct RepositoriesPage<'a> {
     list: RepositoryPage,
     /// The images whose tags or digests match the search.
     found: FoundImages,
-    quotas: Vec<admin::QuotaUse>,
+    quotas: Vec<proto::admin::QuotaUse>,
     wanted: Wanted,
     host: &'a str,
     needs_login: bool,
@@ -132,7 +132,7 @@ async fn repositories(call: Extension<Call>, Query(wanted): Query<Wanted>) -> Re
     let content = RepositoriesPage {
         list,
         found,
-        quotas: call.services.admin.quota_warnings(&call.who, "*")?,
+        quotas: call.services.admin.quota_warnings(&call.who)?,
         wanted,
         host: call.host(),
         needs_login: call.who.session().is_some(),

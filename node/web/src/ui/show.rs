@@ -83,16 +83,27 @@ impl ShowText for str {
     }
 }
 
-/// Returns the name, count and CSS class of each severity, worst first.
-pub(super) fn severities(
-    counts: &proto::admin::SeverityCounts,
-) -> [(&'static str, u64, &'static str); 5] {
+/// Formats a change of size with its sign.
+pub(super) fn growth(bytes: &Option<i64>) -> String {
+    match *bytes {
+        None => "–".to_owned(),
+        Some(0) => "0".to_owned(),
+        Some(bytes) => format!(
+            "{}{}",
+            if bytes < 0 { '-' } else { '+' },
+            bytes.unsigned_abs().size()
+        ),
+    }
+}
+
+/// Returns the name and count of each severity, worst first. The name is also the severity's CSS class.
+pub(super) fn severities(counts: &proto::admin::SeverityCounts) -> [(&'static str, u64); 5] {
     [
-        ("critical", counts.critical, "bad"),
-        ("high", counts.high, "bad"),
-        ("medium", counts.medium, "warn"),
-        ("low", counts.low, ""),
-        ("unknown", counts.unknown, ""),
+        ("critical", counts.critical),
+        ("high", counts.high),
+        ("medium", counts.medium),
+        ("low", counts.low),
+        ("unknown", counts.unknown),
     ]
 }
 
@@ -104,17 +115,23 @@ pub(super) fn worst(
     let found = Vec::from_iter(
         severities(counts)
             .into_iter()
-            .filter(|(_, count, _)| *count > 0),
+            .filter(|(_, count)| *count > 0),
     );
-    let ((name, count, style), lesser) = found.split_first()?;
-    let line = match lesser.iter().map(|(_, count, _)| count).sum::<u64>() {
+    let ((name, count), lesser) = found.split_first()?;
+    let line = match lesser.iter().map(|(_, count)| count).sum::<u64>() {
         0 => format!("{count} {name}"),
         more => format!("{count} {name}, {more} less severe"),
     };
-    let all = Vec::from_iter(
-        found
-            .iter()
-            .map(|(name, count, _)| format!("{count} {name}")),
-    );
-    Some((line, style, all.join(", ")))
+    let all = Vec::from_iter(found.iter().map(|(name, count)| format!("{count} {name}")));
+    Some((line, name, all.join(", ")))
+}
+
+/// Returns the first few quotas that are nearly full.
+pub(super) fn nearly_full(
+    quotas: &[proto::admin::QuotaUse],
+) -> impl Iterator<Item = &proto::admin::QuotaUse> {
+    quotas
+        .iter()
+        .filter(|one| admin::quotas::is_nearly_full(one))
+        .take(5)
 }

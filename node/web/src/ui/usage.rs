@@ -1,19 +1,23 @@
 //! The UI page that shows storage usage.
 
+use admin::catalog::Accuracy;
 use askama::Template;
 use axum::extract::Query;
 use axum::response::Response;
 use axum::routing::get;
 use axum::{Extension, Router};
-use proto::admin::{RepositoryUsage, UsageReport};
+use proto::admin::{AccountTraffic, ListRequestsRequest, RepositoryUsage, UsageReport};
 use serde::Deserialize;
 
 use super::page::page;
+use super::plot::{self, Plot};
 use super::show::ShowNumber as _;
 use crate::call::Call;
 use crate::error::Result;
 
 const LISTED: usize = 50;
+const PLOTTED_TEAMS: usize = 6;
+const BUSIEST_ACCOUNTS: u32 = 10;
 /// The width of a chart's SVG `viewBox`.
 const WIDTH: u64 = 1000;
 
@@ -25,6 +29,7 @@ pub(super) fn routes() -> Router {
 #[serde(default)]
 struct Wanted {
     pattern: String,
+    days: u32,
 }
 
 /// One piece of a stacked bar.
@@ -38,10 +43,7 @@ struct Segment<'a> {
 
 /// Lays out `parts` as the segments of a stacked bar, scaled so that `full_bytes` spans the whole width.
 fn stack<'a>(parts: impl IntoIterator<Item = (&'a str, u64)>, full_bytes: u64) -> Vec<Segment<'a>> {
-    let scale = |bytes: u64| {
-        let x = u128::from(bytes) * u128::from(WIDTH) / u128::from(full_bytes.max(1));
-        u64::try_from(x).unwrap_or(WIDTH)
-    };
+    let scale = |bytes: u64| plot::scale(bytes, full_bytes, WIDTH);
     let mut before = 0;
     let parts = parts.into_iter().filter(|(_, bytes)| *bytes > 0);
     Vec::from_iter(parts.map(|(part, bytes)| {
@@ -60,10 +62,30 @@ fn stack<'a>(parts: impl IntoIterator<Item = (&'a str, u64)>, full_bytes: u64) -
 #[template(path = "usage.html")]
 struct UsagePage<'a> {
     report: UsageReport,
+    dated: Option<u64>,
+    growth: UsageReport,
+    /// The busiest accounts, or `None` if the user may not see them.
+    accounts: Option<Vec<AccountTraffic>>,
+    days: u32,
     pattern: &'a str,
 }
 
 impl UsagePage<'_> {
+    fn plots(&self) -> Vec<Plot> {
+        let teams = self.growth.teams.iter().take(PLOTTED_TEAMS);
+        let teams = teams
+            .map(|one| (one.team.clone(), one.history.clone()))
+            .collect();
+        let free = self.growth.forecast.iter().map(|forecast| {
+            let series = vec![("Room left".to_owned(), forecast.free_bytes.clone())];
+            Plot::of_sizes("Room left on all nodes", series, None)
+        });
+        [Plot::of_sizes("Largest teams", teams, None)]
+            .into_iter()
+            .chain(free)
+            .collect()
+    }
+
     fn stored_bytes(&self) -> u64 {
         self.report.parts.iter().map(|part| part.stored_bytes).sum()
     }
@@ -89,8 +111,27 @@ impl UsagePage<'_> {
 
 async fn usage(call: Extension<Call>, Query(wanted): Query<Wanted>) -> Result<Response> {
     let (catalog, pattern) = (&call.services.catalog, wanted.pattern.trim());
-    let report = catalog.usage(&call.who, pattern, LISTED).await?;
-    page("Usage", "usage", &UsagePage { report, pattern })
+    let busiest = ListRequestsRequest {
+        by_account: true,
+        limit: BUSIEST_ACCOUNTS,
+        ..ListRequestsRequest::default()
+    };
+    // Two of these ask every node, so they run together in case a node is silent.
+    let (report, growth, requests) = futures::join!(
+        catalog.dated_usage(&call.who, pattern, LISTED, Accuracy::Recent),
+        catalog.usage_by_team(&call.who, pattern, (LISTED, wanted.days), Accuracy::Recent),
+        call.services.cluster.requests(&call.who, &busiest),
+    );
+    let (report, dated) = report?;
+    let content = UsagePage {
+        report,
+        dated,
+        growth: growth?,
+        accounts: requests.ok().map(|list| list.accounts),
+        days: wanted.days,
+        pattern,
+    };
+    page("Usage", "usage", &content)
 }
 
 #[cfg(test)]

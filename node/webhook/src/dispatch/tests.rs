@@ -93,6 +93,7 @@ impl Hooked {
             },
             webhook: stored.unwrap().unwrap(),
             endpoint: None,
+            backlog: Backlog::default(),
             quiet_until: Instant::now(),
             clock: self.fixture.work.clock().clone(),
         }
@@ -182,4 +183,54 @@ async fn the_worker_of_a_replaced_webhook_takes_no_more_events() {
     assert_eq!(hooked.received(), "");
     hooked.steps(&mut new).await.unwrap();
     assert_eq!(hooked.received(), "a");
+}
+
+#[tokio::test]
+async fn unwanted_events_neither_count_as_backlog_nor_push_wanted_ones_out() {
+    let hooked = Hooked::new().await;
+    let mut worker = hooked.define(2);
+    let status = || {
+        kinds::statuses(&hooked.fixture.images.log.snapshot())
+            .unwrap()
+            .remove(0)
+    };
+    hooked.push("a");
+    hooked.receiver.lock().unwrap().refused = "a";
+    for _ in 0..DELIVERIES_KEPT + 1 {
+        // Each blob of an image that is never pushed causes a `blob.push` event.
+        hooked
+            .fixture
+            .images
+            .image("never pushed", &[&status().failures.to_string()], &[]);
+        assert!(worker.step().await.is_err());
+    }
+    hooked.push("b");
+    assert_eq!((status().backlog, status().dropped), (2, 0));
+    hooked.receiver.lock().unwrap().refused = "";
+    hooked.steps(&mut worker).await.unwrap();
+    let statuses = Vec::from_iter(status().deliveries.iter().map(|one| one.status));
+    assert_eq!(
+        (statuses.len(), &statuses[..3]),
+        (DELIVERIES_KEPT, &[204, 204, 503][..])
+    );
+    assert_eq!((&*hooked.received(), status().backlog), ("a b", 0));
+}
+
+#[tokio::test]
+async fn a_webhook_with_nothing_left_to_deliver_stops_failing() {
+    let hooked = Hooked::new().await;
+    let mut worker = hooked.define(0);
+    let failed = WebhookProgress {
+        cursor: event::chain(&hooked.fixture.images.log.snapshot())
+            .unwrap()
+            .last,
+        failures: 3,
+        ..WebhookProgress::default()
+    };
+    hooked
+        .fixture
+        .images
+        .apply(resource::put::<Progress>("cd", failed, None).unwrap());
+    worker.step().await.unwrap();
+    assert_eq!(hooked.progress().failures, 0);
 }

@@ -34,6 +34,7 @@ pub(in crate::blob) struct Written(oneshot::Receiver<Result<(), BlobError>>);
 
 impl Written {
     pub(in crate::blob) async fn wait(self) -> Result<(), BlobError> {
+        let _wait = runtime::Awaited::Disk.begin();
         self.0.await.unwrap_or(Err(closed()))
     }
 

@@ -89,6 +89,7 @@ fn lookups(state: &State) -> Costs {
         search::manifests_with_prefix(view, a, &prefix_of(popular)),
         search::referenced_with_prefix(view, &prefix_of(base)),
         browse::tag_set_at(view, a, main, LogIndex(1)),
+        browse::tag_change(view, a, main, LogIndex(1)),
     }
 }
 
