@@ -64,6 +64,7 @@ def test_a_held_cluster_and_its_backup_go_back_to_the_release(tmp_path):
             admin(first, "check")
             assert admin(first, "status")["feature_level"] == level
         assert admin(first, "upgrade", "finalize")["feature_level"] == LEVEL
+        wait_for(lambda: "held at feature level" not in str(admin(first, "health")), "the warning ends", 10)
         assert "does not allow a rollback now" in attempt(first, "upgrade", "hold").stderr
         for _ in range(2):
             first.registry().push_blob("small")

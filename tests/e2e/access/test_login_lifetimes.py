@@ -61,10 +61,12 @@ def test_a_session_follows_its_ldap_entry_and_groups(tmp_path, timed):
         becomes(node, session, 200)
         shift(310)
         becomes(node, session, 503)
+        assert "last LDAP query" in str(admin(node, "health")["warnings"])
         for step, (without, status) in enumerate([((), 200), (("Build Team",), 403), (("Ann",), 303)], 1):
             with directory.serving(without):
                 shift(310 * step)
                 becomes(node, session, status)
+                assert "last LDAP query" not in str(admin(node, "health")["warnings"])
 
 
 def renew(node):
@@ -108,6 +110,7 @@ def test_tokens_work_while_the_provider_confirms_their_user(timed):
         idp.is_down, idp.claims["groups"] = False, []
         renew(node)
         token_gives(403)
+        assert "sign-on-renewal" not in str(admin(node, "health")["warnings"])
 
         idp.refresh_tokens.clear()
         renew(node)

@@ -50,6 +50,7 @@ def test_htpasswd_on_one_node_locks_all_and_is_reloaded(stable_leader, tmp_path)
         assert f"{users}: line 1" in checked.stderr
         users.write_text(htpasswd("ann", "two"))
         wait_for(lambda: ping(basic("ann", "one"), node) == 401, "the old password ends", 10)
+        wait_for(lambda: f"{users}: line 1" not in str(admin(other, "health")["warnings"]), "the complaint ends", 10)
 
         assert [admin(other, "user", "import", users)["changed"] for _ in range(2)] == [1, 0]
         assert [ping(basic("ann", "two"), one) for one in cluster.nodes] == [200] * 3

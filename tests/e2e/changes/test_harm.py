@@ -116,6 +116,7 @@ def test_a_push_rule_leaves_out_blocked_and_confined_images(sites, name):
     admin(near, "manifest", "unblock", f"{name}/app:bad")
     wait_for(lambda: "bad" in tags(far, f"{name}/app"), "the unblocked image", 20)
     admin(near, "sync", "remove", name)
+    assert "--ignore-residency" not in str(json.loads(attempt(near, "--output=json", "health").stdout))
 
     # Going from wide.toml back to rules.toml still confines every existing repository, but not later ones.
     Path("wide.toml").write_text(f'[[rule]]\nrepositories = "{name}/eu*"\nregions = ["eu"]\n')
@@ -201,6 +202,7 @@ def test_a_restored_cluster_calls_no_webhook_until_it_is_resumed(name):
         assert "webhook resume" in attempt(node, "health").stdout
         assert not any(name.encode() in post.body for post in hook.posts)
         admin(node, "webhook", "resume")
+        assert "webhook resume" not in str(admin(node, "health"))
         wait_for(lambda: any(name.encode() in post.body for post in hook.posts), "the delivery", 20)
 
 

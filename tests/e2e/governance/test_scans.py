@@ -123,6 +123,9 @@ def test_a_result_says_how_far_it_can_be_trusted(scanner):
         assert attempt(node, "scan", "run", "shop/foreign:v1").returncode == 1
         assert Api(node).get("repositories/shop/foreign/-/images/v1/verdict")["scans"][0]["state"] == "failed"
         assert "foreign" not in attempt(node, "health").stdout
+        push_database(registry, scanner, "libold")
+        admin(node, "scan", "run", "shop/app:v1")
+        wait_for(lambda: "vulnerability database" not in str(admin(node, "health")), "the warning ends", 10)
         if scanner == "trivy":
             reports = {one["artifactType"]: one["digest"] for one in registry.referrer_list("shop/app", digest)}
             sbom = registry.manifest("shop/app", reports["application/vnd.cyclonedx+json"]).json()["layers"][0]
@@ -287,6 +290,9 @@ def test_only_an_administrators_rule_without_a_scanner_fails_the_scan_job():
         wait_for(lambda: job()["last_success_unix_ms"] != before, "a round with the owner's rule", 20)
         admin(node, "scan", "set", "prod/*")
         wait_for(lambda: "no scanner" in job()["last_error"], "a round with the administrator's rule", 20)
+        assert "job scans is" in attempt(node, "health").stdout
+        admin(node, "scan", "remove", "prod/*", "--yes")
+        wait_for(lambda: "job scans is" not in str(admin(node, "health")), "the finding ends", 20)
 
 
 def test_a_confined_image_is_scanned_in_its_region(monkeypatch):

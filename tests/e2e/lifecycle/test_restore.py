@@ -192,6 +192,7 @@ def test_either_ca_is_trusted_during_the_overlap_and_a_lost_one_is_not_replaced(
     assert fleet.anonymous(node) == 401
     secret.write_text(current)
     wait_for(lambda: node.admin("certs", "ca")["certificate"] == second, "the CA is back", 10)
+    wait_for(lambda: "another cluster secret" not in str(node.admin("health")), "the finding ends", 10)
 
     fleet.ca.write_text(node.admin("certs", "ca", "--rotate", "--overlap=0")["certificate"])
     wait_for(lambda: fleet.anonymous(node) == 401, "the third CA issues", 10)

@@ -228,6 +228,9 @@ def test_a_directory_that_refuses_our_login_is_left_alone(tmp_path):
             assert {ping(basic("ann", "ann-secret"), node) for _ in range(40)} == {503}
             assert path.connections <= 3
             wait_for(lambda: "refuses ldap.bind_dn" in attempt(node, "health").stdout, "the cause", 30)
+            (tmp_path / "password").write_text("search-secret")
+            wait_for(lambda: ping(basic("ann", "ann-secret"), node) == 200, "a login with the mended account", 30)
+            assert "LDAP" not in str(admin(node, "health"))
 
 
 def test_a_search_base_that_does_not_exist_shows_in_health(tmp_path):

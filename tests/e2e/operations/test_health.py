@@ -90,8 +90,10 @@ def test_a_bucket_that_refuses_writes_is_a_problem(tmp_path):
         link.fail(403, lambda exchange: exchange.method == "PUT")
         expect(registry.finish(registry.start("app"), sha256(b"x"), b"x"), 503)
         wait_for(lambda: "job bucket is failing on node 1" in str(verdict(node)["problems"]), "a problem", 30)
+        wait_for(lambda: samples(node).get("argosy_health_problems", 0) > 0, "the metric of ArgosyUnhealthy rises", 20)
         link.before = None
         wait_for(lambda: verdict(node)["healthy"], "a healthy cluster", 30)
+        wait_for(lambda: samples(node)["argosy_health_problems"] == 0, "the metric falls", 20, 0.2)
 
 
 def test_paused_garbage_collection_is_a_warning():
@@ -99,6 +101,8 @@ def test_paused_garbage_collection_is_a_warning():
         (node,) = cluster.nodes
         admin(node, "gc", "pause", "--reason", "audit")
         assert admin(node, "health")["warnings"] == ["garbage collection is paused: audit"]
+        admin(node, "gc", "resume")
+        assert admin(node, "health")["warnings"] == []
 
 
 def test_a_setting_that_differs_between_nodes_is_a_warning():
@@ -114,3 +118,8 @@ def test_a_setting_that_differs_between_nodes_is_a_warning():
         first, second = (samples(node) for node in cluster.nodes)
         differing = [name for name in first if name.startswith("argosy_setting") and first[name] != second[name]]
         assert differing == ['argosy_setting_checksum{key="http.prefix",scope=""}']
+
+        del cluster.nodes[1].environment["ARGOSY__HTTP__PREFIX"]
+        cluster.nodes[1].restart()
+        cluster.wait_ready()
+        wait_for(lambda: "differs" not in str(admin(cluster.nodes[0], "health")), "the warning ends", 10)

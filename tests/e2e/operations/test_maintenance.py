@@ -70,6 +70,7 @@ def test_every_node_refuses_writes_with_the_message_and_still_serves_the_rest(cl
     assert (health["healthy"], any(NOTICE in line for line in health["warnings"])) == (True, True)
 
     admin(node, "maintenance", "off")
+    assert "maintenance" not in str(admin(node, "health")["warnings"])
     for one in cluster.nodes:
         expect(caller(basic("ann"), one).put_manifest("app", "v2", image.body), 201)
     assert admin(node, "maintenance", "off")["changed"] == 0

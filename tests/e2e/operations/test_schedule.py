@@ -68,6 +68,9 @@ def test_a_restore_names_unreadable_secrets_and_keeps_them_with_the_old_one(tmp_
         )
         admin(node, *restore, "--old-secret-file", key)
         assert "scheduled backups are paused" in str(admin(node, "health")["warnings"])
+        assert "webhook/deploy" not in str(admin(node, "health"))
+        admin(node, "backup", "schedule", "resume")
+        assert "scheduled backups are paused" not in str(admin(node, "health"))
 
 
 def test_a_lost_blob_stops_no_backup_and_a_vanished_directory_does(tmp_path):

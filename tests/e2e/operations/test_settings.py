@@ -157,3 +157,9 @@ def test_a_node_that_differs_is_named_and_blocks_a_command(cluster, node):
     assert "gc.grace_ms in the configuration of node 2 differs" in " ".join(admin(node, "health")["warnings"])
     assert [samples(one)["argosy_settings_differing"] for one in cluster.nodes] == [0, 1, 0]
     assert "node 2 gives another value" in attempt(node, "config", "set", "gc.grace_ms=2d").stderr
+
+    del other.environment["ARGOSY__GC__GRACE_MS"]
+    other.restart()
+    cluster.wait_ready()
+    wait_for(lambda: "gc.grace_ms" not in str(admin(node, "health")), "the warning ends", 10)
+    assert [samples(one)["argosy_settings_differing"] for one in cluster.nodes] == [0, 0, 0]

@@ -91,6 +91,7 @@ def test_a_set_is_fetched_whole_and_outlasts_eviction_and_its_upstream(node, nam
     applied(node, name, images, "--wait")
     assert status(node, name)[image] == ("ready", moved["digest"])
     assert node.registry().manifest(f"{name}/org/app", "v1").header("Docker-Content-Digest") == moved["digest"]
+    wait_for(lambda: f"the image set {name}" not in str(admin(node, "health")), "the warning ends", 10)
     wait_for(lambda: index["digest"] not in stored(node, f"{name}/org/app"), "the eviction of the old digest", 30)
     assert f"the image set {name} names images" in attempt(node, "upstream", "remove", name, "--dry-run").stderr
 
@@ -270,6 +271,8 @@ def test_edges_hold_a_set_through_pressure_a_restart_and_an_outage(name):
         done = apply(hub, "typo", [f"{name}:v1"], "--region", "fra", "--wait")
         assert (done.returncode, "no edge in fra" in done.stderr) == (1, True), done
         assert "the region fra, which has no edge" in attempt(hub, "health").stdout
+        admin(hub, "imageset", "remove", "typo")
+        assert "which has no edge" not in str(json.loads(attempt(hub, "--output=json", "health").stdout))
 
         hub.registry().image("large", "v1", [random.randbytes(3 * MIB)])
         Path("images.txt").write_text("large:v1")

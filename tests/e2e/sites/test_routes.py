@@ -98,6 +98,7 @@ def test_mistakes_in_routes_are_named(routed):
     assert "no node" in attempt(hub, "route", "add", "10.5.0.1", "--region", "Asia").stderr
     assert "the region Asia" in str(admin(hub, "health")["warnings"])
     admin(hub, "route", "remove", "10.5.0.1")
+    wait_for(lambda: "the region Asia" not in str(admin(hub, "health")), "the warning ends", 10)
     assert admin(hub, "route", "list") == [{"network": "10.4.0.0/16", "region": "asia"}]
 
 
@@ -135,7 +136,8 @@ def test_redirects_leave_a_dead_node(routed):
 def test_health_names_a_node_whose_certificate_lacks_its_host(tmp_path):
     with regions(["hub"], ["asia"]) as cluster:
         hub, edge = cluster.nodes
-        server = pki.issue(tmp_path, "server", pki.issue(tmp_path, "ca"), ("elsewhere.test",))
+        authority = pki.issue(tmp_path, "ca")
+        server = pki.issue(tmp_path, "server", authority, ("elsewhere.test",))
         edge.stop()
         edge.environment |= {
             "ARGOSY__TLS__CERTIFICATE_FILE": str(server.file),
@@ -147,3 +149,8 @@ def test_health_names_a_node_whose_certificate_lacks_its_host(tmp_path):
         wait_for(lambda: "its certificate is not valid" in attempt(hub, "health").stdout, "a warning", 30, 0.2)
         hub.registry().image("app", "v1", [LAYER])
         assert download(hub.registry()).body == LAYER
+
+        pki.issue(tmp_path, "server", authority, ("edge.test",))
+        edge.restart()
+        edge.wait_ready()
+        wait_for(lambda: "its certificate is not valid" not in str(admin(hub, "health")), "the warning ends", 30, 0.2)

@@ -138,6 +138,7 @@ def test_fill_replaces_a_corrupt_last_copy_that_another_node_holds(tmp_path):
         wait_for(lambda: "needs damaged blobs" in attempt(other, "health").stdout, "health names the damage", 30)
         assert admin(other, "backup", "fill", "--from", tmp_path / "backups")["restored_blobs"] == 1
         cluster.registry().holds("app", sha256(layer), layer)
+        wait_for(lambda: "damaged blobs" not in str(admin(other, "health")), "the finding ends", 10)
 
 
 @pytest.mark.full

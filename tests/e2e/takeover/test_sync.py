@@ -169,6 +169,9 @@ def test_a_login_is_used_where_strangers_get_less_and_a_failed_event_stays_in_he
         wait_for(
             lambda: "sync:out skipped 1 image, such as team/app:v1" in attempt(node, "health").stdout, "health", 30
         )
+        admin(other, "immutable", "remove", "*", "v1", "--yes")
+        admin(node, "sync", "run", "out")
+        wait_for(lambda: "sync:out skipped" not in str(admin(node, "health")), "the finding ends", 10)
 
 
 def test_a_recovery_pauses_the_rules(origin):
@@ -183,6 +186,8 @@ def test_a_recovery_pauses_the_rules(origin):
         node.wait_ready()
         assert admin(node, "sync", "status")[0]["progress"] is None
         assert "sync:out is paused" in attempt(node, "health").stdout
+        admin(node, "sync", "run", "out")
+        wait_for(lambda: "sync:out is paused" not in str(admin(node, "health")), "the warning ends", 10)
 
 
 def test_a_tag_list_whose_next_page_is_missing_fails_the_run(origin):
