@@ -225,6 +225,7 @@ class Tour:
             admin(node, "imageset", "apply", "plant", "-f", node.directory / "images.txt", "--wait")
             admin(node, "route", "add", "127.0.0.1", "--region", "far")
             expect(node.registry().blob("team/app", sha256(layer)), 200)
+            wait_for(lambda: "argosy_health_problems gauge" in interface.metrics(node), "a health check", 30)
             self.names.update(metrics(node))
 
     def use_certificates(self) -> None:

@@ -85,11 +85,12 @@ fn print(diff: &ImageComparison) {
         ["LAYER", "DIGEST", "SIZE", "", "CONTENT"],
         diff.layers.iter().map(layer),
     );
-    if !diff.labels.is_empty() {
+    let tables = [("LABEL", &diff.labels), ("SETTING", &diff.settings)];
+    for (title, changed) in tables.into_iter().filter(|(_, all)| !all.is_empty()) {
         let value = |value: &Option<String>| value.clone().unwrap_or_else(|| "(absent)".to_owned());
         let label = |one: &ComparedLabel| [one.key.clone(), value(&one.from), value(&one.to)];
         println!();
-        output::rows(["LABEL", "FROM", "TO"], diff.labels.iter().map(label));
+        output::rows([title, "FROM", "TO"], changed.iter().map(label));
     }
     let finding = |change: &str, one: &ShownFinding| {
         [

@@ -18,7 +18,8 @@ enum TagOrder {
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
     /// The text to search for: part of a repository name or tag, REPOSITORY:TAG, at least 12 digits of a digest, or at
-    /// least 7 digits of a source commit. Names and tags may contain *. The digest of a platform manifest or layer finds the images that use it.
+    /// least 7 digits of a source commit. Names and tags may contain *. The digest of a platform manifest or layer
+    /// finds the images that use it.
     text: String,
     /// The order of each repository's tags. With version, the highest version comes first.
     #[arg(long, value_enum, value_name = "ORDER", default_value_t = TagOrder::Name)]

@@ -37,7 +37,7 @@ pub(crate) enum Command {
         /// One line of text. Pass '' to remove the description.
         description: String,
     },
-    /// Print or set the README of a repository, or print that of a Helm chart or a model.
+    /// Print or set a repository's README, or print the README of a Helm chart or a model.
     Readme {
         /// Repository name. For a chart or a model, give REPOSITORY:TAG.
         repository: String,
@@ -52,12 +52,12 @@ pub(crate) enum Command {
     Activity {
         /// Repository name.
         repository: String,
-        /// The number of days up to today.
+        /// The number of days to show, ending today.
         #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=400))]
         days: u32,
     },
-    /// Delete every tag and manifest of a repository. `release rewind` restores them for a limited time, which `gc status`
-    /// shows. Safe to retry.
+    /// Delete every tag and manifest of a repository. `release rewind` can restore them for a limited time, which
+    /// `gc status` shows. Safe to retry.
     Delete {
         /// Repository name.
         repository: String,

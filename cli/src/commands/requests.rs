@@ -22,7 +22,8 @@ pub(crate) struct Arguments {
     /// Only requests of this kind.
     #[arg(long, value_parser = ["refused", "not-found", "failed", "slow"])]
     kind: Option<String>,
-    /// List the busiest accounts of the last five minutes instead, with all their requests under /v2/.
+    /// List the busiest accounts of the last five minutes instead of single requests. All requests under /v2/ count,
+    /// including successful ones.
     #[arg(long, value_parser = ["account"], conflicts_with_all = ["repository", "id", "kind"])]
     by: Option<String>,
     /// Maximum number of requests or accounts to list.

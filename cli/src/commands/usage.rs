@@ -20,8 +20,8 @@ pub(crate) struct Arguments {
     /// Only these repositories, such as 'shop/*'. The default is all repositories or, if you are a team owner, those of
     /// your teams.
     pattern: Option<String>,
-    /// The rows of the report. With `team`, it shows each team's size, quota and growth, and JSON has the figures of each
-    /// of the last 400 days.
+    /// How to group the report. With `team`, it shows each team's size, quota and growth, and the JSON output includes
+    /// daily sizes for the last 400 days.
     #[arg(long, value_enum, default_value_t = Grouping::Repository)]
     by: Grouping,
     /// Maximum number of repositories or teams to list.

@@ -23,7 +23,7 @@ pub(crate) enum Command {
     Add(Add),
     /// List webhooks with their backlog and last error.
     List,
-    /// Show the time and status of a webhook's last 20 deliveries, newest first.
+    /// Show the time and HTTP status of a webhook's last 20 delivery attempts, newest first.
     Deliveries {
         /// Webhook name.
         name: String,

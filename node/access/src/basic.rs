@@ -56,8 +56,8 @@ impl Access {
         self.sources().ldap.as_ref()?.holdoff.cause()
     }
 
-    /// Tries the cluster's own login again if the LDAP server has refused it, so that the refusal ends without a user's
-    /// request.
+    /// Retries the bind as `ldap.bind_dn` if the LDAP server has refused it. This clears the health problem even if no
+    /// user logs in.
     pub async fn retry_ldap(&self) {
         let sources = self.sources();
         if let Some(ldap) = sources

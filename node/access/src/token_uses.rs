@@ -37,7 +37,7 @@ impl Access {
         let Some(login) = &identity.login else {
             return;
         };
-        // A bearer token follows a login that was already recorded.
+        // Skip bearer tokens, because the login that obtained the token was already recorded.
         let user = source_of(login).filter(|_| identity.scopes.is_none());
         if login.token_id().is_none() && user.is_none() {
             return;

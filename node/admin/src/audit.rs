@@ -127,6 +127,9 @@ impl Admin {
         limit: usize,
     ) -> Result<EventPage> {
         let authority = principal.visibility()?;
+        if (filter.until_unix_ms).is_some_and(|until| until < filter.since_unix_ms) {
+            return Err(Invalid("the period ends before it starts".to_owned()).into());
+        }
         self.read_unchecked(|_| Ok(())).await?;
         let (admin, filter, segments) = (self.clone(), filter.clone(), self.segments.clone());
         let search = move |view: &dyn MetadataView| {

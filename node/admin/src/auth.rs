@@ -343,8 +343,8 @@ impl Admin {
         self.enable_auth(principal).await.map(|_| is_new)
     }
 
-    /// Retries a directory that has refused this node's own account, so that its warning clears without a login.
-    /// The pause is that of a login source which keeps refusing, so these attempts do not lock the account.
+    /// Periodically retries an LDAP server that has refused the bind account, so that the health problem clears without
+    /// a login. It waits for the longest backoff interval, so that these attempts do not lock the account.
     pub(crate) async fn retry_ldap(self) {
         loop {
             tokio::time::sleep(runtime::Holdoff::LONGEST).await;

@@ -1,4 +1,4 @@
-//! Reports how much of each quota is used, to those whom it concerns.
+//! Reports how much of each quota is used, and decides which quotas a principal may see.
 
 use access::Role;
 use metadata::policy::{self, QuotaUsages, Quotas, quota_id};
@@ -56,7 +56,7 @@ pub fn is_nearly_full(quota: &QuotaUse) -> bool {
 
 impl Admin {
     /// Returns the quotas that cover a repository to which the principal may push. The list is empty for an
-    /// administrator, who could get every quota.
+    /// administrator, because it would otherwise contain every quota.
     pub fn own_quotas(&self, principal: &Principal) -> Result<Vec<QuotaUse>> {
         let rules = principal
             .session()

@@ -6,9 +6,12 @@ mod sync_rules;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use access::kinds::Grants;
 use access::vault::Vault;
+use access::{Role, Rule};
 use metadata::command::{ChangeResources, Command, PutResource};
 use metadata::event;
+use metadata::pattern::RepositoryPattern;
 use metadata::resource::{self, ABSENT, Invalid, Kind};
 use metadata::view::MetadataView;
 use mirror::cache::{self, Cache, Upstreams};
@@ -361,6 +364,8 @@ impl Remotes {
         let mut prepared = self.admin.prepare(principal, propose).await?;
         let failure = failure.map(|error| format!("the upstream {name} does not work: {error}"));
         prepared.planner.hint(failure);
+        let missing = self.admin.look(|view| missing_grant(view, &name))?;
+        prepared.planner.hint(missing);
         self.admin.commit(principal, prepared).await
     }
 
@@ -438,4 +443,19 @@ impl Remotes {
         self.admin.read(principal, |_| Ok(())).await?;
         Ok(self.cache.statuses().await?)
     }
+}
+
+/// Returns a hint if logins are required and only administrators may pull from the upstream.
+fn missing_grant(view: &dyn MetadataView, name: &str) -> Result<Option<String>> {
+    let pattern: RepositoryPattern = format!("{name}/*").parse()?;
+    let granted = resource::select::<Grants, _>(view, None, 1, |grant| {
+        let rule = Rule::of(&grant.body).ok()?;
+        (rule.role != Role::Admin && pattern.overlaps(rule.repositories.as_str())).then_some(())
+    })?;
+    Ok((granted.is_empty() && resource::is_login_required(view)?).then(|| {
+        format!(
+            "only administrators may pull from {name}; to allow every account, run `clusterctl grant add \
+             authenticated pull '{name}/*'`"
+        )
+    }))
 }

@@ -52,7 +52,7 @@ pub(super) struct Exchange {
     outcome: Outcome,
     /// A guard that counts the client as being served until the request ends.
     visit: Option<Visit>,
-    /// The wait for the client to take the last frame of the response that was ready.
+    /// Measures how long the client takes to read the latest frame of the response.
     wait: Option<Wait>,
 }
 

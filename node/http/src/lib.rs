@@ -35,6 +35,7 @@ mod ranges;
 mod read_buffer;
 mod read_level;
 mod refuse;
+mod repair;
 mod request;
 mod routes;
 mod send_file;

@@ -1,6 +1,5 @@
 //! Manifests and tags: pull, push, delete (spec end-3, end-7, end-9), and conditional writes.
 
-use access::Role;
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
@@ -20,8 +19,8 @@ use responses::HttpError;
 use super::Front;
 use super::blobs::{NOSNIFF, accepted, finish, not_modified};
 use super::headers::{
-    ARGOSY_PURPOSE, DOCKER_CONTENT_DIGEST, EntityTags, OCI_SUBJECT, OCI_TAG, manifest_path, value,
-    with_digest, with_revision,
+    DOCKER_CONTENT_DIGEST, EntityTags, OCI_SUBJECT, OCI_TAG, manifest_path, value, with_digest,
+    with_revision,
 };
 use super::location::Locations;
 use super::request::Head;
@@ -193,35 +192,6 @@ impl Front {
             )),
             None => error.into(),
         }
-    }
-
-    /// Responds with 404 if the client is about to push an image that has an unreadable layer. Clients such as crane and
-    /// oras upload nothing if a HEAD finds the manifest, and so could not repair the image.
-    async fn hide_broken_from_pushers(
-        &self,
-        head: &Head,
-        repository: &RepositoryName,
-        (reference, digest): (&Reference, &Digest),
-    ) -> Result<(), HttpError> {
-        let is_repairing = reference.digest().is_some()
-            && super::headers::text(&head.parts.headers, ARGOSY_PURPOSE)
-                == Some(mirror::headers::REPAIR);
-        // A client that is about to delete the manifest must still find it.
-        let is_pushing = head.session.as_ref().is_some_and(|session| {
-            session.is_scoped_for(repository, Role::Create)
-                && !session.is_scoped_for(repository, Role::Maintain)
-        });
-        if (is_repairing || is_pushing)
-            && Box::pin(self.registry.has_unreadable_blob(repository, digest)).await?
-        {
-            let message = "a blob of the manifest has no readable copy";
-            return Err(HttpError::new(
-                StatusCode::NOT_FOUND,
-                ErrorCode::ManifestUnknown,
-                message,
-            ));
-        }
-        Ok(())
     }
 
     pub(super) async fn head_manifest(

@@ -35,7 +35,7 @@ const OWN_TURNS: usize = 6;
 /// requests that work without a quorum.
 const WAITERS: usize = 256;
 const BODY_MAX_BYTES: u32 = 64 << 10;
-/// A form encodes each byte of a README in up to six.
+/// The body limit for setting a README. Form encoding can expand one byte to six: a newline becomes `%0D%0A`.
 const README_BODY_MAX_BYTES: u32 = 7 * BODY_MAX_BYTES;
 /// The paths that work without a quorum, besides those of the login form.
 const WITHOUT_QUORUM: [&str; 10] = [

@@ -11,8 +11,8 @@ use crate::figures::day_of;
 pub const PULLERS_MAX: usize = 10;
 
 crate::plain_kind! {
-    /// The last pullers of each manifest, keyed by [`image_name`](crate::policy::image_name). Garbage collection removes
-    /// the record together with its manifest.
+    /// The last pullers of each manifest, keyed by [`image_name`](crate::policy::image_name). Garbage collection
+    /// removes the record together with its manifest.
     pub LastPullers(Pullers) = "pullers",
     const IS_BOOKKEEPING: bool = true;
     const FEATURE_LEVEL: u32 = FIGURES_LEVEL;
@@ -20,8 +20,8 @@ crate::plain_kind! {
 
 /// Adds a pull to the list, and returns true if the list has changed.
 ///
-/// An account's entry changes at most once a day. A new account therefore never displaces one that has pulled on the same
-/// day, because two such accounts would displace each other with every pull.
+/// An account's entry changes at most once a day. A new account therefore never displaces one that has pulled on the
+/// same day, because two such accounts would displace each other with every pull.
 pub fn note(pullers: &mut Pullers, pull: AccountTime) -> bool {
     let (all, day) = (&mut pullers.accounts, day_of(pull.unix_ms));
     let own = all.iter().position(|one| one.account == pull.account);

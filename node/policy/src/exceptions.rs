@@ -120,8 +120,9 @@ impl Policies {
             Err(error) => return Err(PolicyError::Unreadable(error)),
             Ok(()) => {
                 if !request.is_sync {
-                    // A HEAD makes a puller too, because a runtime that has the image starts it after a HEAD alone. A
-                    // HEAD with a token to push is part of a push.
+                    // A HEAD also records the account as a puller, because a runtime that already has the image sends
+                    // only a HEAD. If the token allows pushing, the HEAD is part of a push and does not record the
+                    // account.
                     let is_pushing = request.is_head && request.is_scoped_for(Action::Push);
                     let account = request.login.filter(|_| !is_pushing).map(Login::principal);
                     self.note_pull(pull, account, !request.is_head);

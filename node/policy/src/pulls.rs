@@ -62,7 +62,8 @@ pub(crate) struct State {
     /// would otherwise find them in neither place.
     taken: Mutex<HashMap<Image, LastPull>>,
     is_due: Notify,
-    /// The images with an account's first pull of this interval, which has not been compared with the log yet.
+    /// The images that got their first pull, or a new puller, in this interval. They have not been checked yet for
+    /// whether they need an immediate write.
     unchecked: Mutex<Vec<Image>>,
     has_unchecked: Notify,
 }

@@ -18,7 +18,7 @@ pub trait Carried: Unpin + Send + 'static {
     /// Sees the length of each frame.
     fn count(&mut self, _bytes: usize) {}
 
-    /// Sees whether each poll of the body had to wait.
+    /// Is called after each poll of the body, with true if the poll returned `Pending`.
     fn polled(&mut self, _is_pending: bool) {}
 
     /// Sees the error that ends the body.

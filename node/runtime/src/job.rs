@@ -313,8 +313,8 @@ impl Job {
         self
     }
 
-    /// Lists the job only for 15 minutes after each failure. Use this if clients cause the work, because no further
-    /// request may come that would show that the failure has ended.
+    /// Hides the job 15 minutes after its last failure. Use this for work that client requests trigger, because there
+    /// may be no later request whose success would clear the failure.
     #[must_use]
     pub fn fleeting(self) -> Job {
         self.state().is_fleeting = true;

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use crate::{Age as _, RequestScope};
 
-/// A cause is named only if it took at least this fraction of the request's time.
+/// A cause is reported only if it took at least 1/`SHARE_NAMED` of the request's duration.
 const SHARE_NAMED: u32 = 20;
 
 /// Something that a request can wait for.
@@ -67,7 +67,10 @@ impl Waits {
             .map(|total| total.ended + total.since.map_or(Duration::ZERO, |since| since.age()));
         let mut causes = Vec::from_iter(times.into_iter().zip(NAMES));
         let rest = duration.saturating_sub(times.iter().sum());
-        causes.push((rest, "other work, such as a login, a bucket or an upstream"));
+        causes.push((
+            rest,
+            "other work (such as a login, a bucket or an upstream)",
+        ));
         causes.retain(|(time, _)| *time >= duration / SHARE_NAMED);
         causes.sort_by_key(|(time, _)| Reverse(*time));
         let phrases = causes

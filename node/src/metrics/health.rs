@@ -1,5 +1,5 @@
-//! Exports the cluster's health report. A report asks every node and may wait for a silent one, so a scrape only starts
-//! the next check, and gets the result of the previous one.
+//! Exports the cluster's health report. A check queries every node and may wait for an unreachable one, so a scrape
+//! only starts the next check, and gets the result of the previous one.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

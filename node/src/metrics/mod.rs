@@ -158,7 +158,7 @@ fn webhooks(page: &mut Page, raft: &RaftNode) -> Result<(), String> {
     let series = |value: fn(&WebhookStatus) -> u64| {
         all.iter().map(move |one| ([one.name.clone()], value(one)))
     };
-    let help = "Events that a webhook wants and has not received yet.";
+    let help = "Undelivered events that match a webhook's filters.";
     page.gauges(
         "argosy_webhook_backlog_events",
         help,

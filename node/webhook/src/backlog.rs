@@ -1,4 +1,4 @@
-//! Keeps track of the events that a webhook wants and has not received yet.
+//! Tracks the undelivered events that match a webhook's filters.
 
 use std::collections::VecDeque;
 
@@ -12,13 +12,14 @@ use crate::kinds;
 #[derive(Default)]
 pub(crate) struct Backlog {
     waiting: VecDeque<u64>,
-    /// The events after the first sequence number, up to the second, have been checked.
+    /// The range of sequence numbers that have been checked against the filters. It excludes its start and includes its
+    /// end.
     checked: (u64, u64),
 }
 
 impl Backlog {
-    /// Checks a part of the new events, and moves the cursor past the events that are dropped. Returns true if no event is
-    /// left to check.
+    /// Checks the next batch of new events against the filters, and moves the cursor past any dropped events. Returns
+    /// true if no event is left to check.
     pub(crate) fn update(
         &mut self,
         view: &dyn MetadataView,
@@ -32,7 +33,7 @@ impl Backlog {
             };
         }
         let chain = event::chain(view)?;
-        // Nobody knows whether the webhook wanted an event that retention removed before it was checked.
+        // If retention removed an event before it was checked, it counts as dropped, because it may have matched.
         let unchecked = chain.removed.saturating_sub(self.checked.1);
         let start = self.checked.1 + unchecked;
         let new = event::after(view, start, usize::MAX, |event| {

@@ -161,8 +161,8 @@ pub(crate) fn limit(webhook: &Webhook, progress: &WebhookProgress) -> u64 {
     }
 }
 
-/// Returns the number of events that the webhook wants and has not received. It adds the newest events to the worker's
-/// last count, and reads only a limited number of them.
+/// Returns the number of undelivered events that match the webhook's filters. It starts from the worker's stored count,
+/// and reads a limited number of newer events.
 fn backlog(
     view: &dyn MetadataView,
     webhook: &Webhook,

@@ -111,15 +111,15 @@ def test_cloud_events_over_tls_with_a_bounded_backlog(node, tmp_path):
         wait_for(lambda: "UnknownIssuer" in hook(node)["last_error"], "the certificate is refused", 30)
         for number in range(1, 10):
             node.registry().push_manifest("app", f"v{number}", image.body)
-        # This writes two events itself.
+        # This writes two events itself, which the webhook does not want, and which therefore displace none.
         assert admin(node, *add, "--ca-file", ca.file, "--replace")["secret"] is None
         wait_for(lambda: hook(node)["backlog"] == 0, "the backlog", 30)
         admin(node, "robot", "add", "ci")
-        wait_for(lambda: len(endpoint.posts) == 4, "delivery", 30)
+        wait_for(lambda: len(endpoint.posts) == 6, "delivery", 30)
         events = [from_http_event(HTTPMessage(post.headers, post.body)) for post in endpoint.posts]
-        assert [event.get_data()["tags"] for event in events] == [["v7"], ["v8"], ["v9"], []]
-        assert (events[3].get_type(), events[3].get_subject()) == ("argosy.robot.put", "ci")
-        assert hook(node)["dropped"] == 7
+        assert [event.get_data()["tags"] for event in events] == [["v5"], ["v6"], ["v7"], ["v8"], ["v9"], []]
+        assert (events[5].get_type(), events[5].get_subject()) == ("argosy.robot.put", "ci")
+        assert hook(node)["dropped"] == 5
         assert Webhook(secret).verify(endpoint.posts[0].body, endpoint.posts[0].headers)
         assert endpoint.posts[0].headers["authorization"] == "Bearer abc"
     admin(node, "webhook", "remove", "bus")

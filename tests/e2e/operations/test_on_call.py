@@ -45,6 +45,11 @@ def test_a_push_does_not_find_a_broken_image_and_so_repairs_it(nodes):
         for reference in ("v1", image.digest, "all", index):
             for actions, status in [("pull", 200), ("pull,push", 404), ("pull,push,delete", 200)]:
                 expect(client(actions).manifest("app", reference, "HEAD"), status)
+        helm, oras = ({"User-Agent": name} for name in ("Helm/4.2.0", "oras/1.3.0"))
+        expect(client("pull").request("HEAD", f"/v2/app/manifests/{image.digest}", helm), 404)
+        admin(node, "grant", "add", "anonymous", "pull", "app")
+        for headers, status in [({}, 200), (oras, 401)]:
+            expect(registry.request("HEAD", "/v2/app/manifests/v1", headers), status)
         pusher = client("pull,push")
         refused = expect(pusher.put_manifest("app", "v2", image.body), 400, code="MANIFEST_BLOB_UNKNOWN")
         assert sha256(layer) in refused.json()["errors"][0]["message"]
@@ -52,6 +57,7 @@ def test_a_push_does_not_find_a_broken_image_and_so_repairs_it(nodes):
         pusher.push_blob("app", layer)
         pusher.push_manifest("app", "v1", image.body)
         expect(pusher.manifest("app", "all", "HEAD"), 200)
+        expect(registry.request("HEAD", "/v2/app/manifests/v1", oras), 200)
         wait_for(lambda: "is healthy" in health(), "health", 60)
 
 
@@ -64,7 +70,8 @@ def test_a_slow_request_says_that_it_waited_for_the_client():
             time.sleep(1.5)
             connection.sendall(b"b")
             assert b" 201 " in connection.recv(100)
-        [slow] = wait_for(lambda: admin(node, "requests", "--kind", "slow")["requests"], "the request", 10)
+        wait_for(lambda: admin(node, "requests", "--kind", "slow")["requests"], "the request", 10)
+        [slow] = admin(node, "requests", "--kind", "slow")["requests"]
         assert slow["reason"].startswith("waited ") and "s for the client" in slow["reason"]
 
 
@@ -81,7 +88,9 @@ def test_no_label_of_a_confined_repository_enters_the_log(tmp_path):
             artifacts.push(registry, name, "v1", (OCI_CONFIG, config), [])
 
         def is_logged(name):
-            return any(commits[name].encode() in path.read_bytes() for path in node.directory.glob("data/**/*.log"))
+            # The node's own store holds small blobs, and is not replicated.
+            logs = [path for path in node.directory.glob("data/*/*.log") if path.parent.name != "local"]
+            return any(commits[name].encode() in path.read_bytes() for path in logs)
 
         wait_for(lambda: is_logged("open/app"), "the index", 30)
         assert not is_logged("eu/app")

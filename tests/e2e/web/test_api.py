@@ -50,11 +50,13 @@ def test_the_document_is_valid_and_no_operation_is_open_by_mistake(node, secured
         )
         for method, operation in operations.items():
             body = special.get(path, {**bodies, "repositories": "*", "revision": 1, "reason": "x", "target": "v2"})
-            query = "?name=x&group=x&member=x&subject=anonymous&role=pull&repositories=*&q=x"
+            body = {"readme": "x"} if path.endswith("readme") else body
+            query = "?name=x&group=x&member=x&subject=anonymous&role=pull&repositories=*&q=x&from=private:v1&to=v2"
             for position, (api, status) in enumerate(callers):
                 is_content = path.startswith("/repositories") and not path.endswith(
                     ("deleted", "restore", "scan", "description", "access", "block")
                 )
+                is_content &= (path.rpartition("/")[2], method) != ("readme", "put")
                 is_filtered = path in ("/repositories", "/images", "/events", "/vulnerabilities", "/vulnerabilities/x")
                 is_open = [
                     is_content

@@ -39,9 +39,9 @@ def team():
     return f"t{secrets.token_hex(3)}"
 
 
-def built(registry, name, tag, labels, layers=(b"base",), architecture="amd64"):
+def built(registry, name, tag, labels, layers=(b"base",), architecture="amd64", mode="safe"):
     platform = {"os": "linux", "architecture": architecture}
-    config = (OCI_CONFIG, {**platform, "config": {"Labels": labels}})
+    config = (OCI_CONFIG, {**platform, "config": {"Labels": labels, "Env": [f"MODE={mode}"], "Cmd": ["run"]}})
     return artifacts.push(registry, name, tag, config, [(OCI_LAYER, one) for one in layers]) | {"platform": platform}
 
 
@@ -106,7 +106,7 @@ def test_a_diff_has_layers_labels_and_findings(node, root, team):
     name = f"{team}/app"
     admin(node, "scan", "set", name)
     built(root, name, "v1", {"kept": "1", "gone": "HIGH=2"}, [b"base", b"old"])
-    built(root, name, "v2", {"kept": "1", "new": "HIGH=1"}, [b"base", b"larger"])
+    built(root, name, "v2", {"kept": "1", "new": "HIGH=1"}, [b"base", b"larger"], mode="fast")
     for tag in ("v1", "v2"):
         admin(node, "scan", "wait", f"{name}:{tag}")
     diff = admin(node, "tag", "diff", f"{name}:v1", "v2")
@@ -115,6 +115,7 @@ def test_a_diff_has_layers_labels_and_findings(node, root, team):
     assert layers == [("kept", 4), ("removed", 3), ("added", 6)]
     labels = [(label["key"], label["from"], label["to"]) for label in diff["labels"]]
     assert labels == [("gone", "HIGH=2", None), ("new", None, "HIGH=1")]
+    assert diff["settings"] == [{"key": "ENV MODE", "from": "safe", "to": "fast"}]
     assert ([one["id"] for one in diff["fixed_findings"]], diff["added_findings"]) == (["CVE-2026-1001"], [])
     groups = admin(node, "scan", "summary", f"{team}/*")
     assert [(one["id"], one["images"]) for one in groups] == [("CVE-2026-1000", 2), ("CVE-2026-1001", 1)]
@@ -129,7 +130,7 @@ def test_a_diff_has_layers_labels_and_findings(node, root, team):
 
 def test_a_readme_is_rendered_but_nothing_in_it_runs_or_loads(page, node, root, team, tmp_path):
     name, requests = f"{team}/chart", []
-    files = {"chart/values.yaml": b"note: <b>text</b>\n", "chart/README.md": README.encode()}
+    files = {"chart/values.yaml": b"note: <b>text</b>\n", "chart/README.MD": README.encode()}
     archive = ("application/vnd.cncf.helm.chart.content.v1.tar+gzip", gzip.compress(tar_of(files)))
     artifacts.push(root, name, "1.0.0", (artifacts.HELM_CONFIG, {"name": "chart"}), [archive])
     card = descriptor(OCI_LAYER, README.encode(), annotations={"org.opencontainers.image.title": "README.md"})
@@ -167,6 +168,7 @@ def test_whoever_pushes_sees_the_quota_and_tags_of_one_image_share_a_row(page, n
     assert Api(node, pusher).get("whoami")["quotas"] == [quota]
     assert Api(node, reader).get(f"repositories/{name}")["quotas"] == []
     [usage] = admin(node, "usage", f"{team}/*", "--by", "team")["teams"]
+    assert f"write {team}/*" in attempt(node, "usage", team, "--by", "team").stderr
     assert (usage["bytes"], usage["limit_bytes"]) == (quota["used_bytes"], 1 << 20)
     page.goto(f"{node.url}/ui/repositories/{name}")
     log_in(page, team)
@@ -188,7 +190,8 @@ def test_the_audit_page_filters_by_date_hides_blobs_and_exports_csv(node, root, 
     assert actions("blobs=true") == ["manifest.push", "blob.push", "blob.push"]
     assert actions(f"until={today - timedelta(1)}") == actions(f"from={today + timedelta(2)}") == []
     assert admin(node, "audit", "list", "--target", name, "--until", today - timedelta(1)) == []
-    Api(node, basic("root")).get("audit?from=soon", 400)
+    Api(node, basic("root")).get("audit?since=soon", 400)
+    assert "ends before it starts" in attempt(node, "audit", "list", "--since", today, "--until", "2020-01-01").stderr
     assert caller(basic("dev"), node).request("GET", "/ui/audit.csv").status == 403
 
 
@@ -196,7 +199,17 @@ def test_a_webhook_lists_its_deliveries(node, root, team):
     with receiver() as endpoint:
         admin(node, "webhook", "add", team, endpoint.url, "--repos", f"{team}/*")
         root.image(f"{team}/app", "v1")
-        [delivery] = wait_for(lambda: admin(node, "webhook", "deliveries", team), "a delivery", 30)
+        wait_for(lambda: admin(node, "webhook", "deliveries", team), "a delivery", 30)
+        [delivery] = admin(node, "webhook", "deliveries", team)
         assert (delivery["status"] // 100, set(delivery)) == (2, {"status", "unix_ms", "sequence"})
         assert b"Last deliveries" in root.request("GET", "/ui/webhooks").body
         admin(node, "webhook", "remove", team)
+
+
+def test_a_new_upstream_names_the_grant_that_it_lacks(node, team):
+    name, hint = f"hub-{team}", "grant add authenticated pull"
+    with receiver() as endpoint:
+        assert hint in attempt(node, "upstream", "add", name, endpoint.url).stderr
+        admin(node, "grant", "add", "user:dev", "pull", f"{name}/*")
+        assert hint not in attempt(node, "upstream", "add", name, endpoint.url, "--replace").stderr
+        admin(node, "upstream", "remove", name, "--yes")

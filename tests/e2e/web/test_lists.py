@@ -17,7 +17,7 @@ def test_an_owner_finds_the_largest_repository_and_a_deleted_tag(page, secured):
         registry.image(f"garden/{name}", "v1", [random.randbytes(size)])
     registry.image("garden/b", "v1", [random.randbytes(100)])
     assert registry.manifest("garden/c", "v1", "DELETE").status == 202
-    by_size, names = ["garden/b", "garden/c", "garden/a"], page.locator("tbody a.name")
+    by_size, names = ["garden/b", "garden/c", "garden/a"], page.locator("table:not(#teams) tbody a.name")
 
     page.goto(f"{node.url}/ui/usage")
     log_in(page, "gardener")

@@ -26,6 +26,7 @@ HARMLESS = {
     "POST /repositories/{name}/-/deleted/{digest}/restore",
     *(f"POST /repositories/{{name}}/-/images/{{reference}}/{verb}" for verb in ("scan", "copy", "block")),
     "POST /releases/rewind",
+    "PUT /repositories/{name}/-/readme",
     # The settings that take an address need an operator.
     "POST /settings",
     "PUT /maintenance",

@@ -54,7 +54,7 @@ def test_an_owner_runs_their_team_in_a_browser(page, node, shop, tmp_path):
     page.goto(f"{node.url}/ui/teams")
     log_in(page, shop.name)
     page.get_by_role("link", name=shop.all).click()
-    expect(page.get_by_text("of 1.0 GiB")).to_be_visible()
+    expect(page.get_by_text("KiB of 1.0 GiB")).to_be_visible()
     submit(page, "Add member", Member=f"{shop.name}-dev", Only_on="private/*")
     expect(page.get_by_role("status")).to_contain_text("matches repositories outside")
     submit(page, "Add member", Only_on="")
@@ -211,6 +211,8 @@ def test_findings_and_pulls_show_where_they_matter(page, secured, node, shop):
 
     page.goto(f"{node.url}/ui/vulnerabilities")
     log_in(page, shop.name)
+    expect(page.locator("tbody .badge").first).to_have_text("critical")
+    page.get_by_role("link", name="By image").click()
     expect(page.locator("tbody .badge")).to_have_text(["1 critical", "44 low", "50 medium"])
     page.get_by_role("link", name=shop.app).first.click()
     page.get_by_label("With a fix").check()

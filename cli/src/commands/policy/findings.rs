@@ -20,10 +20,10 @@ enum Grouping {
 pub(crate) struct Arguments {
     /// Only repositories whose name contains this text, or matches a pattern such as 'shop/*'.
     search: Option<String>,
-    /// The rows of the summary.
+    /// How to group the findings.
     #[arg(long, value_enum, default_value_t = Grouping::Vulnerability)]
     by: Grouping,
-    /// Maximum number of rows to list.
+    /// Maximum number of rows to list. Only the 1,000 worst teams can be listed.
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     limit: u32,
 }
@@ -67,11 +67,11 @@ pub(super) async fn run(endpoints: &Endpoints, format: Format, arguments: Argume
         ),
         (
             summary.unsupported,
-            "the summary leaves out {} without findings whose operating system is out of support",
+            "the summary leaves out {} with no findings but an operating system that is out of support",
         ),
         (
             summary.truncated,
-            "the summary leaves out the least severe findings of {} with too many to store",
+            "the summary leaves out the least severe findings of {}, because there were too many to store",
         ),
     ] {
         if count > 0 {

@@ -145,7 +145,7 @@ pub(super) async fn quota(endpoints: &Endpoints, format: Format, command: Quota)
     }
 }
 
-/// A caller who manages no repository gets the quotas that apply to their pushes.
+/// Lists the quotas. A caller who is not an owner, auditor or administrator gets only those that limit their pushes.
 async fn list_quotas(endpoints: &Endpoints, format: Format) -> Outcome {
     let caller = client::access(endpoints)
         .await?

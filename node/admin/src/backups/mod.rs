@@ -168,7 +168,8 @@ pub(crate) fn note_overdue(findings: &mut Findings, status: &BackupScheduleStatu
                     format!(
                         "the backup store {} denies deletes, so it has {} more than the schedule \
                          should keep. Run `clusterctl backup delete --keep N` with credentials \
-                         that allow deletes, or raise the schedule's --keep. The next backup counts them again",
+                         that allow deletes, or raise the schedule's --keep. This warning is updated \
+                         after the next backup",
                         schedule.store,
                         counted(progress.unpruned_backups, "backup")
                     )

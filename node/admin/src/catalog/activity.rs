@@ -55,7 +55,13 @@ impl Catalog {
         );
         let (first, limit) = (first_day(today, days)?, super::usage::listed(limit));
         let is_whole = super::usage::is_everything(&super::usage::parse(&scope)?);
+        let name = RepositoryName::parse(pattern).ok();
         self.read(principal, move |view| {
+            if let Some(name) = name
+                && !query::repository_exists(view, &name)?
+            {
+                return Err(super::usage::no_match(name.as_str()));
+            }
             let report = growth::Report {
                 first,
                 today,

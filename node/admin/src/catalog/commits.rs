@@ -32,7 +32,7 @@ const SHORTEST: usize = 7;
 /// Stands in for the commit of an image whose config could not be read. Those images are tried again daily.
 const UNREAD: &str = "?";
 const INDEXED_AT_ONCE: usize = 500;
-/// The number of manifests that a search reads itself, and the time that it has for them.
+/// The maximum number of unindexed manifests that a search reads directly, and the timeout for reading them.
 const UNINDEXED_MAX: usize = 100;
 const UNINDEXED_TIMEOUT: Duration = Duration::from_secs(3);
 const READS_AT_ONCE: usize = 8;
@@ -109,8 +109,8 @@ fn sources(
     Ok(found)
 }
 
-/// Adds the manifests of the pass over all repositories to `images`, until that set has `limit` of them. Returns the
-/// position of the pass, or `None` if it has ended.
+/// Continues the scan of all repositories from `position`, and adds manifests to `images` until it has `limit` of them.
+/// Returns the position at which to resume, or `None` if the scan is complete.
 fn continue_pass(
     view: &dyn MetadataView,
     position: &str,
@@ -183,7 +183,7 @@ impl Batch {
                 );
             }
         }
-        // A large import does not have an event for each image.
+        // A large import does not record an event for each image, so it restarts the scan of all repositories.
         if let Some(position) = added.omits_tags.then(String::new).or(progress.pass.take()) {
             progress.pass = continue_pass(view, &position, limit, &mut images)?;
         }
@@ -208,8 +208,8 @@ fn indexed(view: &dyn MetadataView, start: &str) -> Result<Vec<(String, Image)>>
 }
 
 impl Catalog {
-    /// Returns the commit that a manifest names, and whether it is a label. The commit is [`UNREAD`] if the config could
-    /// not be read.
+    /// Returns a manifest's source commit, and true if the commit came from a label. The commit is [`UNREAD`] if the
+    /// config could not be read.
     async fn commit(&self, (image, source): (Image, Source)) -> (Image, Option<(String, bool)>) {
         let config = match source {
             Source::Annotation(commit) => return (image, Some((commit, false))),
@@ -223,7 +223,8 @@ impl Catalog {
         (image, commit.map(|commit| (commit, true)))
     }
 
-    /// Returns the images of `text`, if it is a commit, in the repositories that the principal may pull.
+    /// Returns the images that were built from the commit `text`, in the repositories that the principal may pull. The
+    /// result is empty if `text` is not a commit.
     pub(super) async fn built_from(&self, principal: &Principal, text: &str) -> Result<Built> {
         let Some(wanted) = commit_of(text) else {
             return Ok(Built::default());
@@ -300,7 +301,8 @@ impl Catalog {
         }
     }
 
-    /// Indexes one batch, and returns true if more follow. `swept` has the day and the placement rules of the last sweep.
+    /// Indexes one batch, and returns true if more follow. `swept` holds the day of the last sweep, and the revision of
+    /// the placement rules at that time.
     pub(crate) async fn index_step(&self, swept: &mut Option<(Day, u64)>) -> Result<bool> {
         let admin = &self.admin;
         if !admin

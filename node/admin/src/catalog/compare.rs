@@ -1,4 +1,4 @@
-//! Compares two images: their layers, their labels and their findings.
+//! Compares two images: their layers, labels, settings and findings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,9 +48,33 @@ impl Side {
         listed.map(|one| one.name.as_str()).chain(own).collect()
     }
 
-    fn labels(&self) -> BTreeMap<&String, &String> {
+    fn labels(&self) -> BTreeMap<String, String> {
         let labels = self.image.config.iter().flat_map(|config| &config.labels);
-        labels.chain(&self.image.annotations).collect()
+        let all = labels.chain(&self.image.annotations);
+        all.map(|(key, value)| (key.clone(), value.clone()))
+            .collect()
+    }
+
+    /// Returns the settings with which a container starts, named like the instructions of a Dockerfile.
+    fn settings(&self) -> BTreeMap<String, String> {
+        let Some(config) = &self.image.config else {
+            return BTreeMap::new();
+        };
+        let fixed = [
+            ("ENTRYPOINT", config.entrypoint.join(" ")),
+            ("CMD", config.command.join(" ")),
+            ("USER", config.user.clone()),
+            ("WORKDIR", config.working_dir.clone()),
+            ("EXPOSE", config.ports.join(" ")),
+            ("VOLUME", config.volumes.join(" ")),
+        ];
+        let fixed = fixed.into_iter().filter(|(_, value)| !value.is_empty());
+        let variables = config.environment.iter().map(|line| {
+            let (name, value) = line.split_once('=').unwrap_or((line, ""));
+            (format!("ENV {name}"), value.to_owned())
+        });
+        let fixed = fixed.map(|(key, value)| (key.to_owned(), value));
+        fixed.chain(variables).collect()
     }
 
     fn shown(&self) -> ComparedImage {
@@ -138,14 +162,15 @@ fn layers(from: &[Layer], to: &[Layer]) -> Vec<ComparedLayer> {
     all
 }
 
-fn labels(sides: &[Side; 2]) -> Vec<ComparedLabel> {
-    let [from, to] = sides.each_ref().map(Side::labels);
-    let keys = BTreeSet::from_iter(from.keys().chain(to.keys()).copied());
-    let changed = keys.into_iter().filter(|key| from.get(key) != to.get(key));
+fn differences([from, to]: &[BTreeMap<String, String>; 2]) -> Vec<ComparedLabel> {
+    let keys = BTreeSet::from_iter(from.keys().chain(to.keys()));
+    let changed = keys
+        .into_iter()
+        .filter(|key| from.get(*key) != to.get(*key));
     let shown = |key: &String| ComparedLabel {
         key: key.clone(),
-        from: from.get(key).map(|value| (*value).clone()),
-        to: to.get(key).map(|value| (*value).clone()),
+        from: from.get(key).cloned(),
+        to: to.get(key).cloned(),
     };
     changed.map(shown).collect()
 }
@@ -170,7 +195,8 @@ fn compare(
         from: Some(sides[0].shown()),
         to: Some(sides[1].shown()),
         layers: layers(&sides[0].image.layers, &sides[1].image.layers),
-        labels: labels(sides),
+        labels: differences(&sides.each_ref().map(Side::labels)),
+        settings: differences(&sides.each_ref().map(Side::settings)),
         notes,
         ..ImageComparison::default()
     };
@@ -198,7 +224,7 @@ fn compare(
                 .push(format!("the manifest of {name} is too large to compare"));
         } else if is_image && side.image.config.is_none() {
             reply.notes.push(format!(
-                "the config of {name} could not be read, so its labels are missing"
+                "the config of {name} could not be read, so its labels and settings are missing"
             ));
         }
         if is_image && result.scanned_unix_ms == 0 {
@@ -223,7 +249,9 @@ fn compare(
 impl Catalog {
     async fn side(&self, principal: &Principal, text: String, host: &str) -> Result<Side> {
         if text.is_empty() {
-            return Err(Invalid("name two images to compare".to_owned()).into());
+            return Err(
+                Invalid("an image name is missing; give two images to compare".to_owned()).into(),
+            );
         }
         let request = ReadNameRequest {
             text,

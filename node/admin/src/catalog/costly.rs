@@ -1,4 +1,4 @@
-//! Keeps the reports that read the whole registry, so that the pages of a large registry open at once.
+//! Caches the reports that read the whole registry, so that the UI's pages load quickly in a large registry.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -31,7 +31,7 @@ pub enum Accuracy {
     Recent,
 }
 
-/// A report, with the time of its figures if the registry has changed since.
+/// A report, with the Unix time in milliseconds at which it was computed. The time is `None` if the report is current.
 pub type Dated<T> = (T, Option<u64>);
 
 type Query<T> = fn(&dyn MetadataView) -> Result<T>;
@@ -44,7 +44,7 @@ struct Kept<T> {
     checked: Instant,
 }
 
-/// One report that is kept and renewed in the background.
+/// A cached report that is refreshed in the background.
 pub(super) struct Costly<T> {
     kept: Mutex<Option<Kept<T>>>,
     /// The time of the last request. It is `None` while no task renews the report.
@@ -63,7 +63,7 @@ impl<T> Default for Costly<T> {
 }
 
 impl<T> Costly<T> {
-    /// Returns the kept report, and first computes it if the state has changed.
+    /// Returns the cached report, after recomputing it if the state has changed.
     fn renew(&self, view: &dyn MetadataView, query: Query<T>, unix_ms: u64) -> Result<Arc<T>> {
         let (activity, checked) = (log::activity(view)?, runtime::now());
         if let Some(kept) = self
@@ -142,7 +142,7 @@ impl Catalog {
                 return;
             }
             let (started, own, now_ms) = (runtime::now(), costly.clone(), self.admin.now_ms());
-            // After an error the report ages, and a later request computes it and gets the error.
+            // Errors are ignored here. The cached report eventually expires, and the next request then gets the error.
             drop(
                 self.admin
                     .scan(move |view| own.renew(view, query, now_ms))

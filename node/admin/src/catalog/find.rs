@@ -17,8 +17,9 @@ use crate::{Principal, Result, plan};
 
 const PAGE_MAX: usize = 1000;
 const COVERAGE: &str = "the search covers the names, tags, digests and source commits of the images that you may \
-    pull, but not their other labels. Give at least 12 digits of a digest, or 7 of a commit; * is the only wildcard. To find the images that are \
-    built on a base image, search for the digest of the base image's last layer";
+    pull, but not their other labels. Give at least 12 digits of a digest, or 7 of a commit; * is the only \
+    wildcard. To find the images that are built on a base image, search for the digest of the base image's last \
+    layer";
 const REPOSITORIES_AT_ONCE: usize = 1000;
 
 /// The sort key of an image within its repository. The flag puts untagged images last.

@@ -1,5 +1,5 @@
-//! READMEs: that of a repository, and the files that describe a Helm chart or a model. Whoever pushed an image wrote
-//! those files, so every size has a limit.
+//! Reads the READMEs of repositories, and the files that describe a Helm chart or a model. Those files are untrusted
+//! input, so their sizes are limited.
 
 use std::io::{self, Read};
 
@@ -57,7 +57,8 @@ fn layer_with_readme(manifest: &Manifest) -> Option<(Descriptor, Packing)> {
     let layer = chart.or_else(|| layers().find(is_named)).or_else(|| {
         layers().find(|layer| is_docs(layer) && layer.media_type.as_str().contains(".tar"))
     })?;
-    // oras gives a plain file the media type of a tar archive, so only the types of documentation are believed.
+    // oras labels plain files with the tar media type. A layer is therefore unpacked only if it has the media type of a
+    // chart or of model documentation.
     let packing = match layer.media_type.as_str() {
         CHART => Packing::Chart,
         media_type if is_docs(layer) && media_type.ends_with(".tar+gzip") => Packing::TarGzip,
@@ -195,7 +196,7 @@ impl Catalog {
         let note = if layer.size_bytes > limit_bytes {
             too_large(what, limit_bytes)
         } else {
-            // The turn covers the read too, so that it limits the memory for archives.
+            // Hold a reader permit while reading and unpacking, to limit the number of archives in memory.
             let _turn = self.turn().await?;
             match self.small_blob(&name, &layer).await {
                 Some(bytes) => return crate::blocking(move || Ok(unpack(&bytes, packing))).await,
@@ -265,7 +266,7 @@ mod tests {
         let files: [(&str, &[u8]); 3] = [
             ("app/values.yaml", &zeros[..600_000]),
             ("app/bomb", &zeros),
-            ("app/README.md", b"late"),
+            ("app/README.MD", b"late"),
         ];
         let reply = unpack(&chart(&files), Packing::Chart);
         assert_eq!((&*reply.readme, &*reply.values), ("", ""));
@@ -283,7 +284,7 @@ mod tests {
 
         #[test]
         fn a_damaged_archive_gives_a_note_or_no_more_than_its_text(at in 0..100_usize, byte: u8) {
-            let mut bytes = chart(&[("app/README.md", b"# App")]);
+            let mut bytes = chart(&[("app/README.MD", b"# App")]);
             let at = at % bytes.len();
             bytes[at] = byte;
             let reply = unpack(&bytes, Packing::Chart);

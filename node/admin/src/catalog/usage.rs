@@ -372,13 +372,15 @@ impl Catalog {
             };
         }
         if !has_matches && report.repositories.is_empty() && !pattern.ends_with('*') {
-            let hint = plan::hint(pattern);
-            return Err(AdminError::Precondition(format!(
-                "no repository matches {pattern}{hint}"
-            )));
+            return Err(no_match(pattern));
         }
         Ok((report, dated))
     }
+}
+
+pub(super) fn no_match(pattern: &str) -> AdminError {
+    let hint = plan::hint(pattern);
+    AdminError::Precondition(format!("no repository matches {pattern}{hint}"))
 }
 
 #[cfg(test)]

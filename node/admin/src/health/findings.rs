@@ -88,8 +88,8 @@ impl Admin {
         .await
     }
 
-    /// Says how to repair broken images if clients use no tokens. A node then cannot tell the HEAD of a push from that of
-    /// a pull, so it cannot hide a broken image from the push.
+    /// Returns advice on repairing broken images if clients use no bearer tokens. A node then cannot distinguish the
+    /// HEAD request of a push from that of a pull, so it cannot hide a broken image from the push.
     fn repair_hint(&self, loss: &LossPage) -> Result<Option<String>> {
         let uses_tokens =
             self.access.mode()? == access::Mode::Enforced && !self.access.options().asks_for_basic;

@@ -100,7 +100,9 @@ pub(crate) fn read(
         ..DiskForecast::default()
     };
     forecast.summary = match ends.into_iter().min() {
-        None => "once there is a week of figures, this says when the disks will be full".to_owned(),
+        None => {
+            "a week of measurements is needed to predict when the disks will be full".to_owned()
+        }
         Some((day, _)) if day - today > HORIZON_DAYS => {
             "at the present rate, no disk will be full within ten years".to_owned()
         }

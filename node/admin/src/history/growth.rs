@@ -15,13 +15,13 @@ use crate::{Result, quotas, teams};
 
 /// Figures are stored for this many teams, the largest ones.
 const RECORDED_MAX: usize = 2000;
-/// A report from stored figures measures at most this many teams that have none.
+/// The maximum number of teams that a report measures on demand, because they have no recent stored size.
 const UNRECORDED_MAX: usize = 50;
 const WEEK_DAYS: u64 = 7;
 const MONTH_DAYS: u64 = 30;
 
-/// Returns the size of each team's distinct blobs, without those that only deleted images need. A team with a quota gets
-/// the quota's own count, so that its plot agrees with the quota.
+/// Returns the size of each team's distinct blobs, excluding those that only deleted images need. For a team with a
+/// quota, it returns the quota's usage, so that the plot agrees with the quota.
 fn measure(view: &dyn MetadataView, teams: &[RepositoryPattern]) -> Result<Vec<u64>> {
     let (mut sizes, mut lookups) = (vec![0; teams.len()], BlobLookups::default());
     for (at, team) in teams.iter().enumerate() {

@@ -38,7 +38,7 @@ pub(crate) fn first_day(today: Day, days: u32) -> Result<Day> {
         0 => Ok(today.saturating_sub(SHOWN_DAYS - 1)),
         days @ ..=KEPT_DAYS => Ok(today.saturating_sub(days - 1)),
         _ => Err(Invalid(format!(
-            "figures are kept for {KEPT_DAYS} days, so ask for at most that many"
+            "the number of days must be at most {KEPT_DAYS}, because older figures are not kept"
         ))
         .into()),
     }
@@ -113,7 +113,8 @@ impl Admin {
         blocking(move || admin.look(query)).await
     }
 
-    /// Writes records that only the cluster itself reads. Returns false if there was nothing to write.
+    /// Writes bookkeeping records, and waits until this node has applied them. Returns false if there was nothing to
+    /// write.
     pub(crate) async fn write_records(&self, change: ChangeResources) -> Result<bool> {
         let is_empty = change.puts.is_empty() && change.deletes.is_empty();
         if !is_empty {
@@ -123,7 +124,8 @@ impl Admin {
         Ok(!is_empty)
     }
 
-    /// Counts the pushes of the next events, and forgets the accounts that they removed. Returns true if more may follow.
+    /// Processes the next batch of events: counts the pushes, and deletes the records of removed accounts. Returns true
+    /// if more events may follow.
     async fn process_events(&self) -> Result<bool> {
         let (mut progress, new) = self
             .scan(|view| {

@@ -69,7 +69,7 @@ impl Progress {
     }
 }
 
-/// What the next events after the job's position mean for the history.
+/// The pushes and account removals in the next batch of events that the job has not processed yet.
 #[derive(Default)]
 pub(crate) struct Unprocessed {
     pub(crate) pushes: Vec<(RepositoryName, Day)>,

@@ -79,7 +79,8 @@ impl Worker {
         for event in events {
             if self.concerns(event, &ACTIONS) || (self.rule.prune && self.concerns(event, &DELETES))
             {
-                // An earlier failure of these tags ends here, unless they fail again.
+                // Remember these tags, so that their earlier failures are cleared below. New failures are added
+                // afterwards.
                 handled.extend(
                     event
                         .tags

@@ -28,7 +28,7 @@ struct NewReadme {
 
 #[derive(Deserialize, IntoParams)]
 struct Days {
-    /// The number of days up to today: 30 by default, at most 400.
+    /// The number of days to return, ending today: 30 by default, at most 400.
     days: Option<u32>,
 }
 

@@ -129,7 +129,7 @@ struct Audit {
     /// Filters by the changed object, with a pattern such as `team/*`.
     target: Option<String>,
     /// Only events from this time on. The time is in UTC, such as `2026-12-24` or `2026-12-24T18:00:00Z`.
-    from: Option<String>,
+    since: Option<String>,
     /// Only events before this time. A date includes the whole day.
     until: Option<String>,
 }
@@ -298,7 +298,7 @@ async fn list_audit_events(
         action,
         target,
         ..call.services.admin.events_between(
-            &wanted.from.unwrap_or_default(),
+            &wanted.since.unwrap_or_default(),
             &wanted.until.unwrap_or_default(),
         )?
     };

@@ -231,7 +231,7 @@ async fn request_scan(
 
 #[derive(Deserialize, IntoParams)]
 struct Ranked {
-    /// Only repositories whose name contains this text.
+    /// Only repositories whose name contains this text, or matches a pattern such as `shop/*`.
     q: Option<String>,
     /// The pagination cursor: the `next` value of the previous page.
     skip: Option<usize>,

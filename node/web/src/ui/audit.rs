@@ -124,8 +124,8 @@ async fn audit(call: Extension<Call>, Query(wanted): Query<Wanted>) -> Result<Re
     page("Audit log", "audit", &AuditPage { list, wanted })
 }
 
-/// Puts an apostrophe before each place at which a spreadsheet could begin a formula. Such a place is the start of the
-/// cell, and also follows a semicolon, tab or line break, at which a spreadsheet with other settings splits the cell.
+/// Prevents CSV formula injection by putting an apostrophe before text that looks like a formula. It checks the start
+/// of the cell, and the text after each semicolon, tab or line break, because some spreadsheets split cells there.
 fn as_text(cell: &str) -> String {
     let guarded = cell.split_inclusive([';', '\t', '\r', '\n']).map(|part| {
         let start = part.trim_start_matches(|c: char| c.is_whitespace() || c == '"');

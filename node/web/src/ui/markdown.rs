@@ -48,7 +48,7 @@ fn to_html(text: &str) -> Option<String> {
         match &mut event {
             // An image is replaced by its description.
             Event::Start(Tag::Image { .. }) | Event::End(TagEnd::Image) => continue,
-            // Headings continue the outline of the page, without gaps.
+            // Renumber the headings so that they nest below the page's own heading, without skipping a level.
             Event::Start(Tag::Heading { level, .. }) => {
                 headings.retain(|outer| *outer < *level);
                 headings.push(*level);

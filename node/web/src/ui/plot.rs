@@ -9,7 +9,7 @@ use super::show::ShowNumber as _;
 const WIDTH: u64 = 1000;
 const HEIGHT: u64 = 200;
 
-/// Returns the length that `value` has if `whole` has the length `full`.
+/// Scales `value` linearly, so that `whole` maps to `full`.
 pub(super) fn scale(value: u64, whole: u64, full: u64) -> u64 {
     u64::try_from(u128::from(value) * u128::from(full) / u128::from(whole.max(1))).unwrap_or(full)
 }
@@ -60,7 +60,7 @@ impl Plot {
             .map(|figure| figure.value)
     }
 
-    /// Returns the value at the upper edge. It is a round number whose half is a whole one.
+    /// Returns the maximum of the y axis. It is a round number, so that the label at half the height is round too.
     fn top(&self) -> u64 {
         let highest = self.values().chain(self.limit).max().unwrap_or(0).max(2);
         let unit = if self.is_size {

@@ -227,7 +227,7 @@ async fn save_readme(
         .catalog
         .set_readme(&call.who, &name, &fields.readme)
         .await;
-    // A refused text is shown again under the form's own path, so that it is not lost.
+    // If saving fails, redirect to the form's own path. The page there shows the submitted text, so it is not lost.
     let tail = if saved.is_ok() {
         "#readme"
     } else {

@@ -116,7 +116,7 @@ async fn usage(call: Extension<Call>, Query(wanted): Query<Wanted>) -> Result<Re
         limit: BUSIEST_ACCOUNTS,
         ..ListRequestsRequest::default()
     };
-    // Two of these ask every node, so they run together in case a node is silent.
+    // Two of these calls query every node. Run them concurrently, so that an unreachable node costs only one timeout.
     let (report, growth, requests) = futures::join!(
         catalog.dated_usage(&call.who, pattern, LISTED, Accuracy::Recent),
         catalog.usage_by_team(&call.who, pattern, (LISTED, wanted.days), Accuracy::Recent),
