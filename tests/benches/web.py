@@ -33,7 +33,10 @@ PAGES = [
 ]
 
 LARGE_PAGES = [
-    *(f"ui/{page}" for page in ("", "?sort=size", "?q=nothing", "teams", "usage", "vulnerabilities", "audit", "cluster")),
+    *(
+        f"ui/{page}"
+        for page in ("", "?sort=size", "?q=nothing", "teams", "usage", "vulnerabilities", "audit", "cluster")
+    ),
     *(f"ui/repositories/team990/app0{tail}" for tail in ("", "?days=400", "/-/images/v1")),
     "ui/teams?pattern=team5/*",
     "ui/vulnerabilities?q=CVE-2026-1000",
@@ -83,7 +86,7 @@ def lists(bench: Any) -> None:
 
 
 def commit(number: int) -> str:
-    return sha256(str(number).encode())[7:47]
+    return str(sha256(str(number).encode()))[7:47]
 
 
 def build_images(registry: Registry, repositories: int) -> None:
@@ -172,4 +175,9 @@ def telemetry(bench: Any) -> None:
             print(f"{name}: {statistics.median(one[number] for one in rounds):,.0f}/s ({ratio:.2f}x)")
 
 
-PARTS: dict[str, Callable[[Any], None]] = {"web-lists": lists, "pages": pages, "tag-states": tag_states, "telemetry": telemetry}
+PARTS: dict[str, Callable[[Any], None]] = {
+    "web-lists": lists,
+    "pages": pages,
+    "tag-states": tag_states,
+    "telemetry": telemetry,
+}

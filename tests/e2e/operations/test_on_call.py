@@ -8,9 +8,11 @@ import pytest
 
 from harness import artifacts
 from harness.cluster import Cluster, wait_for
-from harness.logins import add_user, bearer, caller
+from harness.images import tar_of
+from harness.logins import PASSWORD, add_user, bearer, caller
 from harness.probes import admin, attempt
 from harness.registry import OCI_CONFIG, OCI_INDEX, expect, sha256
+from harness.shell import run
 
 QUICK = "[retention]\npull_interval_ms = 100\n"
 
@@ -61,6 +63,36 @@ def test_a_push_does_not_find_a_broken_image_and_so_repairs_it(nodes):
         wait_for(lambda: "is healthy" in health(), "health", 60)
 
 
+@pytest.mark.full
+def test_real_clients_repair_a_lost_layer_also_in_a_public_repository(tmp_path):
+    with Cluster(1) as cluster:
+        node, home = cluster.nodes[0], {"cwd": tmp_path, "HOME": str(tmp_path), "DOCKER_CONFIG": str(tmp_path)}
+        artifacts.built_index(node.registry(), "source", "v1", tar_of({"data": random.randbytes(1 << 20)}))
+        run("crane", "pull", "--format", "oci", f"{node.host}/source:v1", "layout", **home)
+        digest = run("crane", "digest", f"{node.host}/source:v1", **home).strip()
+        run("helm", "create", "shop", **home)
+        (tmp_path / "shop/data").write_bytes(random.randbytes(1 << 20))
+        run("helm", "package", "shop", **home)
+        add_user(node, "root", "admin")
+        admin(node, "grant", "add", "anonymous", "pull", "*")
+        admin(node, "auth", "enable")
+        login, image = ["--username", "root", "--password", PASSWORD], f"{node.host}/source:v1"
+        run("crane", "auth", "login", *login, node.host, **home)
+        pushes = [
+            ["crane", "push", "layout", image],
+            ["oras", "cp", "--to-plain-http", "--from-oci-layout", f"layout@{digest}", image],
+            ["helm", "push", "--plain-http", *login, "shop-0.1.0.tgz", f"oci://{node.host}/charts"],
+        ]
+        for push in pushes:
+            run(*push, **home)
+            layers = [path for path in node.directory.glob("data/blobs/sha256/*/*") if path.stat().st_size > 1 << 20]
+            max(layers, key=lambda path: path.stat().st_mtime).unlink()
+            admin(node, "scrub", "start")
+            wait_for(lambda: attempt(node, "health").returncode == 1, "the loss", 30)
+            run(*push, **home)
+            wait_for(lambda: attempt(node, "health").returncode == 0, f"the repair by {push[0]}", 10)
+
+
 def test_a_slow_request_says_that_it_waited_for_the_client():
     with Cluster(1) as cluster:
         node = cluster.nodes[0]
@@ -72,7 +104,8 @@ def test_a_slow_request_says_that_it_waited_for_the_client():
             assert b" 201 " in connection.recv(100)
         wait_for(lambda: admin(node, "requests", "--kind", "slow")["requests"], "the request", 10)
         [slow] = admin(node, "requests", "--kind", "slow")["requests"]
-        assert slow["reason"].startswith("waited ") and "s for the client" in slow["reason"]
+        assert slow["reason"].startswith("waited ")
+        assert "s for the client" in slow["reason"]
 
 
 def test_no_label_of_a_confined_repository_enters_the_log(tmp_path):
@@ -88,8 +121,7 @@ def test_no_label_of_a_confined_repository_enters_the_log(tmp_path):
             artifacts.push(registry, name, "v1", (OCI_CONFIG, config), [])
 
         def is_logged(name):
-            # The node's own store holds small blobs, and is not replicated.
-            logs = [path for path in node.directory.glob("data/*/*.log") if path.parent.name != "local"]
+            logs = node.directory.glob("data/raft/**/*.log")
             return any(commits[name].encode() in path.read_bytes() for path in logs)
 
         wait_for(lambda: is_logged("open/app"), "the index", 30)

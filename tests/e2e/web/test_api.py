@@ -61,7 +61,7 @@ def test_the_document_is_valid_and_no_operation_is_open_by_mistake(node, secured
                 is_open = [
                     is_content
                     or is_filtered
-                    or path in ("/cluster", "/health")
+                    or path in ("/cluster", "/health", "/diff")
                     or (path, method) == ("/releases", "post"),
                     False,
                     is_filtered or (path.startswith("/tokens") and method != "post"),

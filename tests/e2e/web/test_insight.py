@@ -119,7 +119,12 @@ def test_a_diff_has_layers_labels_and_findings(node, root, team):
     assert ([one["id"] for one in diff["fixed_findings"]], diff["added_findings"]) == (["CVE-2026-1001"], [])
     groups = admin(node, "scan", "summary", f"{team}/*")
     assert [(one["id"], one["images"]) for one in groups] == [("CVE-2026-1000", 2), ("CVE-2026-1001", 1)]
-    assert [one["team"] for one in admin(node, "scan", "summary", team, "--by", "team")] == [f"{team}/*"]
+    admin(node, "scan", "set", f"{team}b/app")
+    built(root, f"{team}b/app", "v1", {"the same vulnerability": "CRITICAL=1"})
+    admin(node, "scan", "wait", f"{team}b/app:v1")
+    teams = admin(node, "scan", "summary", team, "--by", "team")
+    critical = [(one["team"], one["vulnerabilities"]["critical"]) for one in teams]
+    assert critical == [(f"{team}b/*", 1), (f"{team}/*", 0)]
     Api(node, basic("guest")).get(f"diff?from=team/app:v1&to={name}:v2", 403)
 
     artifacts.index(root, name, "both")

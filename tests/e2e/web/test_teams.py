@@ -79,7 +79,7 @@ def test_an_owner_runs_their_team_in_a_browser(page, node, shop, tmp_path):
     submit(page, "Confirm")
     expect(page.get_by_role("row", name=shop.all)).to_contain_text(re.compile(r"yes\s*robot:"))
     page.goto(f"{node.url}/ui/repositories/{shop.app}")
-    expect(page.locator("tbody").first.locator("tr")).to_have_text([re.compile(r"Refused\s+the image is not signed")])
+    expect(page.locator(".tags tbody tr")).to_have_text([re.compile(r"Refused\s+the image is not signed")])
 
     page.get_by_role("link", name=shop.all).click()
     page.get_by_role("link", name="Rewind").click()
@@ -89,7 +89,7 @@ def test_an_owner_runs_their_team_in_a_browser(page, node, shop, tmp_path):
     expect(page.get_by_role("status")).to_contain_text("Rewound 1 tag and restored 1 manifest.")
     assert digest_of(caller(member, node), shop.app, "live") == shop.image["digest"]
     page.goto(f"{node.url}/ui/repositories/{shop.app}")
-    expect(page.locator("tbody").first.locator("tr")).to_have_text([re.compile(r"Signature\s+Signed\s")])
+    expect(page.locator(".tags tbody tr")).to_have_text([re.compile(r"Signature\s+Signed\s")])
     page.get_by_text("Edit the description").click()
     submit(page, "Save", Description="<b>The till</b>")
     expect(page.get_by_text("<b>The till</b>")).to_be_visible()

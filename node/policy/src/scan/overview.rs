@@ -61,8 +61,9 @@ struct Group {
     packages: BTreeSet<String>,
     has_fix: bool,
     images: u64,
-    /// The positions of the affected teams in [`Tally::teams`].
-    teams: BTreeSet<usize>,
+    /// The worst severity in each affected team, by the team's position in [`Tally::teams`]. Distributions rate the same
+    /// vulnerability differently.
+    teams: BTreeMap<usize, i32>,
 }
 
 #[derive(Default)]
@@ -117,7 +118,7 @@ impl Tally {
         name: &RepositoryName,
         team: impl FnOnce() -> String,
     ) -> Result<(), ViewError> {
-        let mut images = BTreeMap::<Digest, Vec<usize>>::new();
+        let mut images = BTreeMap::<Digest, Vec<(Reverse<i32>, usize)>>::new();
         for digest in query::manifest_digests(view, name, None)? {
             let result = result(view, name, &digest)?;
             if result == ScanResult::default() {
@@ -128,9 +129,10 @@ impl Tally {
                 // The platforms of an index count as one image.
                 let index = query::referencing(view, name, &digest, 1)?.pop();
                 let groups = images.entry(index.unwrap_or(digest)).or_default();
-                groups.extend(result.findings.into_iter().map(|one| self.group(one)));
-                groups.sort_unstable();
-                groups.dedup();
+                let findings = result.findings.into_iter();
+                groups.extend(findings.map(|one| (Reverse(one.severity), self.group(one))));
+                groups.sort_unstable_by_key(|(severity, group)| (*group, *severity));
+                groups.dedup_by_key(|(_, group)| *group);
             }
         }
         if images.is_empty() {
@@ -145,9 +147,10 @@ impl Tally {
             });
         }
         self.teams[at].images += images.len() as u64;
-        for group in images.into_values().flatten() {
+        for (Reverse(severity), group) in images.into_values().flatten() {
             self.groups[group].images += 1;
-            self.groups[group].teams.insert(at);
+            let worst = self.groups[group].teams.entry(at).or_default();
+            *worst = severity.max(*worst);
         }
         Ok(())
     }
@@ -159,12 +162,8 @@ impl Tally {
                 .into_iter()
                 .map(|(id, at)| (id, &self.groups[at])),
         );
-        for (_, group) in &groups {
-            let severity = usize::try_from(group.severity).unwrap_or(0).min(4);
-            group
-                .teams
-                .iter()
-                .for_each(|team| counts[*team][severity] += 1);
+        for (team, severity) in self.groups.iter().flat_map(|group| &group.teams) {
+            counts[*team][usize::try_from(*severity).unwrap_or(0).min(4)] += 1;
         }
         groups.sort_by(|(id, one), (other_id, other)| {
             (other.severity, other.images, id).cmp(&(one.severity, one.images, other_id))
@@ -178,7 +177,7 @@ impl Tally {
             teams: Vec::from_iter(
                 group
                     .teams
-                    .iter()
+                    .keys()
                     .take(NAMED_MAX)
                     .map(|at| self.teams[*at].team.clone()),
             ),

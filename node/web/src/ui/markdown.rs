@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn a_model_card_keeps_its_text_and_loses_its_front_matter() {
-        let text = "---\nlicense: mit\n---\n## Use\n#### It\n## Cite\n![CI](https://example.com/ci.svg) [home](https://example.com) [file](./x.md)";
+        let text = "---\nlicense: mit\n---\n## Use\n#### It\n## Cite\n![CI](https://example.com/ci.svg) [home](https://example.com) [file](./x.txt)";
         assert_eq!(
             render_now(text),
             "<h3>Use</h3>\n<h4>It</h4>\n<h3>Cite</h3>\n<p>CI <a href=\"https://example.com\" rel=\"nofollow noopener noreferrer\">home</a> \
