@@ -137,11 +137,6 @@ async fn list(endpoints: &Endpoints, filter: Filter) -> Result<Vec<Event>, Comma
         since_unix_ms: filter.since.unwrap_or(0),
         until_unix_ms: filter.until,
     };
-    if wanted.action.contains("pull") {
-        let note = "the audit log records only changes; `clusterctl explain IMAGE` shows who last pulled an \
-                    image, and each node's access log shows every pull";
-        output::remark("note", note);
-    }
     let (mut audit, mut events) = (client::audit(endpoints).await?, Vec::new());
     while wanted.limit > 0 {
         let page = audit.list(request(wanted.clone())).await?.into_inner();

@@ -76,7 +76,7 @@ pub(super) async fn print(
             ""
         };
         return Err(CommandError::Refused(format!(
-            "{name} has no {file} to show{hint}"
+            "there is no {file} to show for {name}{hint}"
         )));
     }
     for line in text.lines() {

@@ -97,6 +97,19 @@ pub struct Verified {
     pub fault: Option<ChainFault>,
 }
 
+/// Says where to look for an action that the audit log does not record.
+fn unrecorded(action: &str) -> Option<String> {
+    let place = if action.contains("pull") {
+        "`clusterctl explain IMAGE` shows who last pulled an image, and each node's access log shows every pull"
+    } else if action.contains("login") {
+        "`clusterctl user list` shows each user's last login, and `clusterctl requests` shows administrators the \
+         refused logins"
+    } else {
+        return None;
+    };
+    Some(format!("the audit log records only changes; {place}"))
+}
+
 impl Admin {
     /// Returns a filter for the events between two times that a person has typed. An empty time sets no limit.
     pub fn events_between(&self, from: &str, until: &str) -> Result<EventFilter> {
@@ -161,6 +174,9 @@ impl Admin {
                         "older events may match, but the audit log's retention has removed them";
                     page.notes.push(note.to_owned());
                 }
+            }
+            if page.next.is_none() && page.events.is_empty() {
+                page.notes.extend(unrecorded(&filter.action));
             }
             if !authority.is_admin() {
                 let note = "only the events of the repositories that you own were searched";

@@ -52,6 +52,11 @@ pub struct ManifestRequest<'a> {
 }
 
 impl ManifestRequest<'_> {
+    /// Returns true for the request with which Helm reads back a chart that it has just pushed, in order to tag it.
+    fn is_helm_push(&self) -> bool {
+        self.user_agent.starts_with("Helm/") && self.is_scoped_for(Action::Push)
+    }
+
     fn may_push(&self) -> bool {
         self.login.is_none_or(Login::may_push)
     }
@@ -119,7 +124,7 @@ impl Policies {
             Err(MirrorError::Denied(reason)) => reason,
             Err(error) => return Err(PolicyError::Unreadable(error)),
             Ok(()) => {
-                if !request.is_sync {
+                if !request.is_sync && !request.is_helm_push() {
                     // A HEAD also records the account as a puller, because a runtime that already has the image sends
                     // only a HEAD. If the token allows pushing, the HEAD is part of a push and does not record the
                     // account.

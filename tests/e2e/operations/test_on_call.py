@@ -37,9 +37,12 @@ def test_a_push_does_not_find_a_broken_image_and_so_repairs_it(nodes):
             path.write_bytes(bytes(len(layer)))
         admin(node, "scrub", "start")
         wait_for(lambda: len(copies()) == 1 and "first delete it" in health(), "the advice for no tokens", 60)
+        [holder] = [one for one in cluster.nodes if copies()[0].is_relative_to(one.directory)]
+        assert attempt(holder, "tag", "list", "app").stdout.count("refused") == 2
         login = add_user(node, "root", "admin")
         admin(node, "auth", "enable")
         assert "first delete it" not in health()
+        assert "push the same image again" in health()
 
         def client(actions):
             return caller(bearer(login, node, f"repository:app:{actions}"), *cluster.nodes)
@@ -91,6 +94,7 @@ def test_real_clients_repair_a_lost_layer_also_in_a_public_repository(tmp_path):
             wait_for(lambda: attempt(node, "health").returncode == 1, "the loss", 30)
             run(*push, **home)
             wait_for(lambda: attempt(node, "health").returncode == 0, f"the repair by {push[0]}", 10)
+        assert admin(node, "explain", "charts/shop:0.1.0")["pullers"] == []
 
 
 def test_a_slow_request_says_that_it_waited_for_the_client():

@@ -195,7 +195,10 @@ def test_the_audit_page_filters_by_date_hides_blobs_and_exports_csv(node, root, 
     assert actions("blobs=true") == ["manifest.push", "blob.push", "blob.push"]
     assert actions(f"until={today - timedelta(1)}") == actions(f"from={today + timedelta(2)}") == []
     assert admin(node, "audit", "list", "--target", name, "--until", today - timedelta(1)) == []
-    Api(node, basic("root")).get("audit?since=soon", 400)
+    for name in ("since", "from"):
+        Api(node, basic("root")).get(f"audit?{name}=soon", 400)
+    assert "user list" in attempt(node, "audit", "list", "--action", "login").stderr
+    assert "scan find" in attempt(node, "find", "CVE-2026-1000").stderr
     assert "ends before it starts" in attempt(node, "audit", "list", "--since", today, "--until", "2020-01-01").stderr
     assert caller(basic("dev"), node).request("GET", "/ui/audit.csv").status == 403
 

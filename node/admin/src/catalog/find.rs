@@ -268,6 +268,10 @@ fn find(reader: &Reader<'_>, request: &FindImagesRequest, built: Built) -> Resul
         });
     } else if page.images.is_empty() && request.after.is_none() {
         page.suggestion = reader.nearest_image(&reading.name)?.unwrap_or_default();
+        if reading.name.to_uppercase().starts_with("CVE-") {
+            let note = "to find a vulnerability, run `clusterctl scan find`, or use the page Vulnerabilities";
+            page.notes.push(note.to_owned());
+        }
         // Omit the note for the web UI, which sets `omits_names`. The UI lists matching repository names separately,
         // and has its own text for an empty result.
         page.notes

@@ -26,7 +26,7 @@ const VERDICTS_MAX: usize = 8192;
 const VERDICT_MAX_AGE: Duration = Duration::from_secs(10);
 /// The time limit for checking the rules for one page of tags. A check can be slow if the signatures are at an upstream
 /// registry or on a node that is down.
-const RULES_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const RULES_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The result of a rule check. The first value is the reason for refusing pulls, or `None` if pulls are allowed. The
 /// second is whether a trusted key has signed the image, or `None` if no signature rule applies.

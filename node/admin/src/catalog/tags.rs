@@ -1,13 +1,15 @@
 //! Tags and their histories.
 
 use std::cmp::Reverse;
+use std::sync::Arc;
 
 use access::Role;
 use metadata::ids::LogIndex;
 use metadata::query::{self, TagChange, TagRecord, browse};
 use metadata::resource::Invalid;
 use metadata::view::MetadataView;
-use oci::{RepositoryName, Tag};
+use mirror::cache::Cache;
+use oci::{Digest, RepositoryName, Tag};
 use proto::admin::{ListedTag, TagEvent, TagPage};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -108,7 +110,7 @@ impl Catalog {
             query.reference_matcher(),
         );
         let is_wanted = move |tag: &str| matches(tag) && !(how.is_folded && is_attached(tag));
-        let caller = principal.clone();
+        let (caller, repository) = (principal.clone(), name.clone());
         let read = self.read(principal, move |view| {
             let page = match how.order {
                 TagOrder::Name => browse::tags(
@@ -146,8 +148,32 @@ impl Catalog {
         let (mut page, pending) = read.await?;
         if let Some((states, pending)) = self.states.as_ref().zip(pending) {
             states.finish(pending, &mut page.tags).await;
+            Box::pin(self.mark_broken(&repository, &mut page.tags)).await?;
         }
         Ok(page)
+    }
+
+    /// Marks the tags whose image has an unreadable blob. The images are read only while this node knows of a loss.
+    async fn mark_broken(&self, name: &RepositoryName, tags: &mut [ListedTag]) -> Result<()> {
+        // The pull-through cache fetches a lost blob again.
+        let is_cached = |cache: &Arc<Cache>| matches!(cache.cached_target(name), Ok(Some(_)));
+        let loss = self.registry.lost_blobs(None, false).await?;
+        if loss.blobs.is_empty() || self.cache.as_ref().is_some_and(is_cached) {
+            return Ok(());
+        }
+        let deadline = tokio::time::Instant::now() + super::state::RULES_TIMEOUT;
+        for listed in tags {
+            let digest = Digest::parse(&listed.digest)?;
+            let check = self.registry.has_unreadable_blob(name, &digest);
+            let Ok(is_broken) = tokio::time::timeout_at(deadline, check).await else {
+                break;
+            };
+            if is_broken? && let Some(state) = &mut listed.state {
+                "no reachable node has an intact copy of one of its blobs"
+                    .clone_into(&mut state.refusal);
+            }
+        }
+        Ok(())
     }
 
     /// Returns the most recent changes to a tag. The list is empty if the tag never existed.

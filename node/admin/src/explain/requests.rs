@@ -172,7 +172,9 @@ impl Governance {
             ),
             (_, Some(blob)) => verdict(
                 "refused",
-                format!("no reachable node has an intact copy of the blob {blob}"),
+                format!(
+                    "no reachable node has an intact copy of the blob {blob}; if it is lost, push the same image again"
+                ),
             ),
             // Only administrators see the error, because it may contain the address of an upstream registry.
             (Err(error), None) if question.caller.authorize().is_ok() => verdict("unknown", error),

@@ -88,16 +88,18 @@ impl Admin {
         .await
     }
 
-    /// Returns advice on repairing broken images if clients use no bearer tokens. A node then cannot distinguish the
+    /// Returns advice on repairing broken images. If clients use no bearer tokens, a node cannot distinguish the
     /// HEAD request of a push from that of a pull, so it cannot hide a broken image from the push.
     fn repair_hint(&self, loss: &LossPage) -> Result<Option<String>> {
         let uses_tokens =
             self.access.mode()? == access::Mode::Enforced && !self.access.options().asks_for_basic;
-        Ok((has_broken_image(loss) && !uses_tokens).then(|| {
+        let hint = if uses_tokens {
+            "to repair a broken image, push the same image again; an immutable tag allows that"
+        } else {
             "to repair a broken image, first delete it with `clusterctl manifest delete`, and then push it again; \
              otherwise crane and oras find its manifest and upload nothing"
-                .to_owned()
-        }))
+        };
+        Ok(has_broken_image(loss).then(|| hint.to_owned()))
     }
 
     fn hold_warning(&self) -> Result<Option<String>> {

@@ -267,7 +267,9 @@ impl Trivy {
     async fn read(&self, path: &Path) -> Result<Bytes> {
         // A parsed report takes several times its size, and gets the memory that Trivy has just returned.
         let max_bytes = (self.memory_bytes / 8).min(REPORT.bytes as u64);
-        if fs::metadata(path).await?.len() > max_bytes {
+        if !fs::try_exists(path).await? {
+            return Err(ScanError::Failed("Trivy wrote no report".to_owned()));
+        } else if fs::metadata(path).await?.len() > max_bytes {
             return Err(ScanError::Failed(format!(
                 "a report is larger than {max_bytes} bytes; see deploy/docs/scanning.md, Limits"
             )));

@@ -129,6 +129,7 @@ struct Audit {
     /// Filters by the changed object, with a pattern such as `team/*`.
     target: Option<String>,
     /// Only events from this time on. The time is in UTC, such as `2026-12-24` or `2026-12-24T18:00:00Z`.
+    #[serde(alias = "from")]
     since: Option<String>,
     /// Only events before this time. A date includes the whole day.
     until: Option<String>,
