@@ -55,6 +55,9 @@ explain_gc GET gc/explain/$layer; list_events GET events?since=0; list_audit_eve
 list_webhooks GET webhooks; list_snapshots GET snapshots; list_resources GET resources/quota
 list_vulnerable_images GET vulnerabilities; find_vulnerability GET vulnerabilities/CVE-2026-1000
 list_releases GET releases; get_maintenance GET maintenance; list_settings GET settings
+repo activity $big; tag diff $big:v1.0.1 v1.0.3; scan summary; usage --by team; get_activity GET $in/-/activity
+get_readme GET $in/-/readme; get_image_readme GET $in/-/images/v1.0.1/readme
+compare_images GET diff?from=$big:v1.0.1&to=v1.0.3
 """
 
 # The pages that these link to are timed too, except those of other repositories.
@@ -81,7 +84,7 @@ CHANGES = """
 ! change_settings POST settings {"set":{"auth.requests_per_second":"100000"}}; ! maintenance on; ! maintenance off
 ! start_maintenance PUT maintenance {}; ! end_maintenance DELETE maintenance
 ! webhook allow hooks.test; ! webhook disallow hooks.test; ! webhook add hook $hook --repos none
-! webhook test hook; ! webhook resume; ! webhook remove hook
+! webhook test hook; webhook deliveries hook; ! webhook resume; ! webhook remove hook
 ! add_webhook POST webhooks {"name":"hook","url":"$hook","repositories":["none"]}
 ! test_webhook POST webhooks/hook/test; ! remove_webhook DELETE webhooks/hook
 ! route add 192.0.2.0/24 --region asia; ! route remove 192.0.2.0/24; ! edge set --max-absence 3d
@@ -92,6 +95,7 @@ CHANGES = """
 ! remove_resource DELETE resources/quota?name=*; ! imageset apply all -f images.txt --wait; imageset status all
 ! imageset remove all; ! scan run $big:v1.0.1; ! request_scan POST $in/-/images/v1.0.1/scan
 ! repo describe $big text; ! set_description PUT $in/-/description {"description":"other"}
+! set_readme PUT $in/-/readme {"readme":"text"}; repo readme $big
 ! tag copy $big:v1.0.1 $big:copy; ! tag delete $big:copy; ! tag restore $big:copy
 ! copy_tag POST $in/-/images/v1.0.3/copy {"target":"$big:rest"}; ! delete_tag DELETE $in/-/tags/rest
 ! roll_back_tag POST $in/-/tags/rest/rollback {"revision":$revision}

@@ -151,7 +151,8 @@ def test_commands_explain_and_list(cluster):
         1,
         "no: group:release team has create on rel/*, but this action needs the role push\n",
     )
-    assert {"name": "gina", "groups": ["release team"], "is_disabled": False} in admin(node, "user", "list")
+    [gina] = [user for user in admin(node, "user", "list") if user["name"] == "gina"]
+    assert (gina["groups"], gina["is_disabled"], gina["source"]) == (["release team"], False, "local")
     assert admin(node, "group", "list") == [{"name": "release team", "members": ["user:gina"]}]
     token = admin(node, "token", "create", "gina", "--expires", "never", "--description", "laptop")
     listed = admin(node, "token", "list")

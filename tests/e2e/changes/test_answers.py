@@ -120,7 +120,8 @@ def test_only_owners_see_who_has_access(node, root, name):
         (f"user:{name}-dev", "push", f"group:{name}"),
         (f"group:{name}", "push", ""),
     }
-    assert ["user:root" in page(one, f"/ui/repositories/{name}/api") for one in (owner, maintainer)] == [True, False]
+    pages = [page(one, f"/ui/repositories/{name}/api") for one in (owner, maintainer)]
+    assert [f"group:{name}" in one for one in pages] == [True, False]
     assert remote(node.url, other, "grant", "list", f"{name}/api").returncode == 1
     assert remote(node.url, token, "grant", "list", "elsewhere/api").returncode == 1
 
@@ -196,8 +197,8 @@ def test_a_developers_guess_leads_to_the_answer(node, root, name):
         (f"signature verify {name}/web:new", "`manifest list`"),
         (f"tag copy {name}/web:new b", f"{name}/web:b"),
         ("token create ci", "run `clusterctl login`"),
-        ("quota list", "role owner"),
-        ("find abc1234", "not their labels"),
+        ("quota list", "LIMIT"),
+        ("find abc1234", "source commits"),
         ("manifest list --blocked", "list-blocked"),
         (f"tag delete {name}/web:* --older-than 30d", "retention add"),
         (f"diff {name}/web:a-old {name}/web:new", "to compare images"),

@@ -247,7 +247,8 @@ def test_an_auditor_may_make_only_the_calls_that_read_settings(node, shop, accou
     served = {call for call, one in done.items() if one.returncode == 0 or one.stdout}
     assert served == {"Access/List", "Access/ListRepositoryAccess", "Access/WhoAmI", "Health/Check"}
     shown = {call for call, (_, line) in LISTS.items() if "shop" in remote(node.url, token, *line.split()).stdout}
-    assert shown == {"Audit/List", "Events/ListWebhooks", "Policies/FindVulnerability", "Policies/Get"}
+    findings = {"Images/SummarizeFindings", "Policies/FindVulnerability"}
+    assert shown == {"Audit/List", "Events/ListWebhooks", "Policies/Get", *findings}
 
 
 def test_a_pusher_may_move_a_tag_back(node, root, name):

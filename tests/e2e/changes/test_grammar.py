@@ -50,6 +50,7 @@ COMMANDS = {
     "audit list --principal": ("actor", "audit list --action manifest.push --principal {}"),
     "audit list --since": ("duration", f"audit list --since {{}} {OFFLINE}"),
     "audit list --target": ("image", "audit list --target {}"),
+    "audit list --until": ("duration", f"audit list --until {{}} {OFFLINE}"),
     "audit retention --max-age": ("period", f"audit retention --max-age {{}} {OFFLINE}"),
     "auth can-i --group": ("group", "auth can-i user:root pull words/api --group {}"),
     "auth can-i REPOSITORY": ("repository", "auth can-i user:wanda push {}"),
@@ -93,9 +94,11 @@ COMMANDS = {
     "quota set REPOSITORIES": ("pattern", "quota set {} 2GiB --dry-run"),
     "release rewind --to": ("period", "release rewind words/* --to {} --dry-run"),
     "release rewind REPOSITORIES": ("!pattern", "release rewind {} --to 2999-01-01 --dry-run"),
+    "repo activity REPOSITORY": ("repository", "repo activity {}"),
     "repo delete REPOSITORY": ("!repository", "repo delete {} --dry-run"),
     "repo describe REPOSITORY": ("repository", "repo describe {} ''"),
     "repo list SEARCH": ("repository pattern", "repo list {}"),
+    "repo readme REPOSITORY": ("!repository", "repo readme {} --file /dev/null"),
     "repo show REPOSITORY": ("repository", "repo show {}"),
     "requests --principal": ("actor", "requests --kind refused --principal {}"),
     "requests --repository": ("repository pattern", "requests --kind refused --repository {}"),
@@ -117,6 +120,7 @@ COMMANDS = {
     "scan set --exempt": ("user robot group", "scan set words/* --block high --exempt {} --dry-run"),
     "scan set REPOSITORIES": ("pattern", "scan set {} --every 1d --dry-run"),
     "scan show IMAGE": ("image digest", "scan show {}"),
+    "scan summary SEARCH": ("repository pattern", "scan summary {}"),
     "scan wait --timeout": ("duration seconds", f"scan wait a:b --timeout {{}} {OFFLINE}"),
     "scan wait IMAGE": ("image digest", "scan wait {}"),
     "signature remove REPOSITORIES": ("!pattern", "signature remove {} --dry-run"),
@@ -179,7 +183,7 @@ SEARCH_BOXES = {
     "/ui/audit?action=manifest.push&principal={}": ("actor", "words/web"),
     "/ui/audit?target={}": ("image", "manifest.push"),
     "/ui/repositories/words/api?q={}": ("image", "words/api/-/images/v1"),
-    "/ui/vulnerabilities?repository={}": ("repository pattern", 'href="/ui/repositories/words/api'),
+    "/ui/vulnerabilities?by=image&repository={}": ("repository pattern", 'href="/ui/repositories/words/api'),
 }
 VALUES = "IMAGE|REPOSITOR|SEARCH|PATTERN|SUBJECT|PRINCIPAL|OWNER|MEMBERS|GROUP|DURATION|SECONDS|TIME"
 OTHER_PATTERNS = {"--action", "--tags", "--keep-tags", "--exclude", "--claim"}

@@ -40,6 +40,7 @@ def test_the_document_is_valid_and_no_operation_is_open_by_mistake(node, secured
     special["/releases"] = {"name": "x", "tag": [{"source": "private:v1", "target": "private:v2"}]}
     special["/releases/rewind"] = {"repositories": "*", "to": "1h"}
     special["/repositories/private/-/description"] = {"description": "x"}
+    special["/repositories/private/-/readme"] = {"readme": "x"}
     special["/maintenance"] = {"message": "x"}
     special["/settings"] = {"unset": ["scan.timeout_ms"]}
     callers = [(Api(node), 403), (Api(secured.nodes[0]), 401), (Api(secured.nodes[0], basic("guest")), 403)]
@@ -50,8 +51,8 @@ def test_the_document_is_valid_and_no_operation_is_open_by_mistake(node, secured
         )
         for method, operation in operations.items():
             body = special.get(path, {**bodies, "repositories": "*", "revision": 1, "reason": "x", "target": "v2"})
-            body = {"readme": "x"} if path.endswith("readme") else body
-            query = "?name=x&group=x&member=x&subject=anonymous&role=pull&repositories=*&q=x&from=private:v1&to=v2"
+            query = "?name=x&group=x&member=x&subject=anonymous&role=pull&repositories=*&q=x"
+            query += "&from=private:v1&to=v2" * (path == "/diff")
             for position, (api, status) in enumerate(callers):
                 is_content = path.startswith("/repositories") and not path.endswith(
                     ("deleted", "restore", "scan", "description", "access", "block")

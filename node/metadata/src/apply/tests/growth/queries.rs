@@ -24,11 +24,8 @@ fn prefix_of(digest: &oci::Digest) -> oci::DigestPrefix {
 fn lookups(state: &State) -> Costs {
     let (a, one, main) = (&repository("a"), NodeId(1), &tag("main"));
     let [base, popular, gone] = &["base", "popular", "gone"].map(digest);
-    let id = query::tag_list(&state.view, a)
-        .unwrap()
-        .unwrap()
-        .repository
-        .unwrap();
+    let list = query::tag_list(&state.view, a).unwrap().unwrap();
+    let id = list.repository.unwrap();
     let ticket_id = TicketId::new(LogIndex(9), 0);
     let link = &UnreferencedLink {
         repository: id,
