@@ -98,7 +98,7 @@ COMMANDS = {
     "repo delete REPOSITORY": ("!repository", "repo delete {} --dry-run"),
     "repo describe REPOSITORY": ("repository", "repo describe {} ''"),
     "repo list SEARCH": ("repository pattern", "repo list {}"),
-    "repo readme REPOSITORY": ("!repository", "repo readme {} --file /dev/null"),
+    "repo readme REPOSITORY": ("image digest", "repo readme {}"),
     "repo show REPOSITORY": ("repository", "repo show {}"),
     "requests --principal": ("actor", "requests --kind refused --principal {}"),
     "requests --repository": ("repository pattern", "requests --kind refused --repository {}"),
