@@ -146,6 +146,11 @@ pub(crate) fn size(bytes: u64) -> String {
     bytesize::ByteSize(bytes).display().iec().to_string()
 }
 
+/// Prints each text as a note.
+pub(crate) fn notes(texts: &[String]) {
+    texts.iter().for_each(|text| remark("note", text));
+}
+
 /// Returns the text, or a dash for an empty cell.
 pub(crate) fn or_dash(text: &str) -> String {
     if text.is_empty() { "-" } else { text }.to_owned()

@@ -144,9 +144,7 @@ async fn list(endpoints: &Endpoints, filter: Filter) -> Result<Vec<Event>, Comma
             .limit
             .saturating_sub(u32::try_from(page.events.len()).unwrap_or(u32::MAX));
         wanted.before = page.next;
-        page.notes
-            .iter()
-            .for_each(|note| output::remark("note", note));
+        output::notes(&page.notes);
         events.extend(page.events);
         if page.next == 0 {
             break;

@@ -40,9 +40,7 @@ pub(super) async fn run(
         Format::Json => println!("{:#}", json!(diff)),
         Format::Table => print(&diff),
     }
-    diff.notes
-        .iter()
-        .for_each(|note| output::remark("note", note));
+    output::notes(&diff.notes);
     Ok(())
 }
 

@@ -48,9 +48,7 @@ pub(crate) async fn run(
             .find_images(client::request(wanted.clone()))
             .await?
             .into_inner();
-        page.notes
-            .iter()
-            .for_each(|note| output::remark("note", note));
+        output::notes(&page.notes);
         if !page.suggestion.is_empty() {
             output::remark("note", &format!("you may mean {}", page.suggestion));
         }

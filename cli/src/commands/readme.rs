@@ -38,28 +38,23 @@ pub(super) async fn print(
     name: &str,
     wants_values: bool,
 ) -> Result<(), CommandError> {
-    let (repository, reference) = name
-        .split_once('@')
-        .or(name.split_once(':'))
-        .unwrap_or((name, ""));
+    let image = oci::TypedImage::parse(name);
+    let (repository, reference) = (image.name(), image.digest.or(image.tag).unwrap_or_default());
     if wants_values && reference.is_empty() {
         return Err(CommandError::Usage(
             "--values needs a chart, as REPOSITORY:VERSION".to_owned(),
         ));
     }
     let wanted = request(ReadmeRequest {
-        repository: repository.split(':').next().unwrap_or_default().to_owned(),
-        reference: reference.to_owned(),
+        repository,
+        reference: reference.clone(),
     });
     let reply = client::images(endpoints)
         .await?
         .get_readme(wanted)
         .await?
         .into_inner();
-    reply
-        .notes
-        .iter()
-        .for_each(|note| output::remark("note", note));
+    output::notes(&reply.notes);
     if format == Format::Json {
         println!("{:#}", json!(reply));
         return Ok(());

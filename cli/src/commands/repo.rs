@@ -143,10 +143,7 @@ async fn activity(
         .get_activity(request(wanted))
         .await?
         .into_inner();
-    activity
-        .notes
-        .iter()
-        .for_each(|note| output::remark("note", note));
+    output::notes(&activity.notes);
     if format == Format::Json {
         println!("{:#}", json!(activity));
         return Ok(());
@@ -190,9 +187,7 @@ async fn list(
             .list_repositories(request(wanted.clone()))
             .await?
             .into_inner();
-        page.notes
-            .iter()
-            .for_each(|note| output::remark("note", note));
+        output::notes(&page.notes);
         repositories.extend(page.repositories);
         let Some(next) = page.next else { break };
         wanted.after = Some(next);

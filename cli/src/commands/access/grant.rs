@@ -143,9 +143,6 @@ async fn list_access(
     };
     let columns = ["SUBJECT", "ROLE", "REPOSITORIES", "THROUGH", "STATE"];
     output::list(format, &listed.roles, columns, row, |one| json!(one));
-    listed
-        .notes
-        .iter()
-        .for_each(|note| output::remark("note", note));
+    output::notes(&listed.notes);
     Ok(())
 }

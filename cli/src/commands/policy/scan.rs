@@ -266,9 +266,7 @@ async fn find(endpoints: &Endpoints, format: Format, id: String) -> Outcome {
             .await?
             .into_inner();
         images.extend(page.images);
-        page.notes
-            .iter()
-            .for_each(|note| output::remark("note", note));
+        output::notes(&page.notes);
         wanted.after = page.next;
         if wanted.after.is_empty() {
             break;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use metadata::resource::Invalid;
 use metadata::view::MetadataView;
-use oci::{Digest, RepositoryName};
+use oci::{Digest, RepositoryName, TypedImage};
 use policy::scan;
 use proto::admin::{
     CompareImagesRequest, ComparedImage, ComparedLabel, ComparedLayer, ImageComparison, ImageScan,
@@ -259,16 +259,15 @@ impl Catalog {
             host: host.to_owned(),
             ..ReadNameRequest::default()
         };
-        let name = self.read_name(principal, request).await?.name;
-        let (repository, reference) = name
-            .split_once('@')
-            .or(name.split_once(':'))
-            .unwrap_or((&name, "latest"));
-        let repository = repository.split(':').next().unwrap_or_default();
+        let typed = TypedImage::parse(&self.read_name(principal, request).await?.name);
+        let (repository, reference) = (typed.name(), typed.digest.or(typed.tag));
+        let reference = reference.unwrap_or_else(|| "latest".to_owned());
         Ok(Side {
-            image: self.one_manifest(principal, repository, reference).await?,
-            repository: repository.to_owned(),
-            reference: reference.to_owned(),
+            image: self
+                .one_manifest(principal, &repository, &reference)
+                .await?,
+            repository,
+            reference,
         })
     }
 

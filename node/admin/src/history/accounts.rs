@@ -54,7 +54,7 @@ impl Forgetting {
     }
 
     /// Returns the pullers that are kept, or `None` if there are none.
-    fn of_pullers(&self, _: &str, mut pullers: Pullers) -> Option<Pullers> {
+    fn of_pullers(&self, mut pullers: Pullers) -> Option<Pullers> {
         (pullers.accounts).retain(|one| self.keeps(&one.account, one.unix_ms, one.log_time_ms));
         (!pullers.accounts.is_empty()).then_some(pullers)
     }
@@ -75,7 +75,7 @@ pub(crate) fn pullers(
     let (forgetting, mut all) = (Forgetting::read(view, now_ms)?, Vec::new());
     for part in pulls::parts(view, name, digest)? {
         let stored = resource::get::<LastPullers>(view, &image_name(name, &part))?;
-        let kept = stored.and_then(|one| forgetting.of_pullers(&one.name, one.body));
+        let kept = stored.and_then(|one| forgetting.of_pullers(one.body));
         all.extend(kept.unwrap_or_default().accounts);
     }
     all.sort_by_key(|one| Reverse(one.unix_ms));
@@ -177,10 +177,8 @@ impl Admin {
         let logins = forgetting.clone();
         self.sweep::<LastLogins>(move |_, one| Ok(logins.of_login(&one.name, one.body.clone())))
             .await?;
-        self.sweep::<LastPullers>(move |_, one| {
-            Ok(forgetting.of_pullers(&one.name, one.body.clone()))
-        })
-        .await
+        self.sweep::<LastPullers>(move |_, one| Ok(forgetting.of_pullers(one.body.clone())))
+            .await
     }
 
     /// Replaces each record of a kind with the result of `kept`, and deletes the record if that result is `None`.

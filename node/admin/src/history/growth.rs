@@ -80,14 +80,18 @@ impl Report {
     ) -> Result<(Vec<TeamUsage>, u64)> {
         let (count, mut sizes, mut unmeasured) = (teams.len(), Vec::new(), Vec::new());
         for team in teams {
+            if self.is_exact {
+                unmeasured.push(team);
+                continue;
+            }
             let recent = figures::read(
                 view,
                 Series::Stored(team.as_str()),
                 self.today.saturating_sub(1)..=self.today,
             )?;
-            match recent.last_key_value().filter(|_| !self.is_exact) {
+            match recent.last_key_value() {
                 Some((_, bytes)) => sizes.push((*bytes, team)),
-                None if self.is_exact || unmeasured.len() < UNRECORDED_MAX => unmeasured.push(team),
+                None if unmeasured.len() < UNRECORDED_MAX => unmeasured.push(team),
                 None => {}
             }
         }
