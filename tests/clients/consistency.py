@@ -1,4 +1,4 @@
-"""The partition table: every row of node/docs/consistency.md, at every level, in every situation, as it stands there."""
+"""The partition table: every row of deploy/docs/consistency.md, at every level, in every situation, as it stands there."""
 
 import contextlib
 import os
@@ -15,7 +15,7 @@ from harness.registry import OCTETS, check, descriptor, encode, expect, in_paral
 from operating import clusterctl, complete, status
 from scenarios import scenario
 
-DOCUMENT = Path(__file__).resolve().parents[2] / "node/docs/consistency.md"
+DOCUMENT = Path(__file__).resolve().parents[2] / "deploy/docs/consistency.md"
 # Situations within the staleness bound and past it get a cluster each, so that no request races the clock.
 USUAL_BOUND, UNREACHED_BOUND, PASSED_BOUND = 20, 3600, 5
 # For situations without a quorum: every write in them waits for its own.
@@ -323,7 +323,7 @@ def removed(cluster, table):
     ask_everything("removed", things, False, table)
 
 
-@scenario("consistency", "the partition table of node/docs/consistency.md: every row, level and situation")
+@scenario("consistency", "the partition table of deploy/docs/consistency.md: every row, level and situation")
 def consistency():
     table = Table()
     with Bounded(3, USUAL_BOUND) as cluster:

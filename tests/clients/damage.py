@@ -1,6 +1,6 @@
 """Every kind of file of a data directory, damaged in every way: a node starts and serves everything, or says what is wrong.
 
-The table of outcomes is OUTCOMES; node/docs/reliability.md explains it. `damage.py --print` measures it anew.
+The table of outcomes is OUTCOMES; deploy/docs/reliability.md explains it. `damage.py --print` measures it anew.
 """
 
 import hashlib

@@ -4,7 +4,7 @@
 //! copy of the replicated state, so the caller must first make sure that the copy is recent enough. If a login source
 //! fails, the login fails too.
 //!
-//! This crate must not depend on HTTP servers, gRPC, Raft or the registry. See `node/docs/security.md`.
+//! This crate must not depend on HTTP servers, gRPC, Raft or the registry. See `deploy/docs/security.md`.
 
 mod authenticate;
 mod basic;

@@ -1,6 +1,6 @@
 //! When a read asks the cluster, and when this node's own state is enough.
 //!
-//! Every read has a level (`node/docs/consistency.md`). At `Linearizable` it asks first: what was deleted through one node
+//! Every read has a level (`deploy/docs/consistency.md`). At `Linearizable` it asks first: what was deleted through one node
 //! must be gone from all (invariant I11), content by digest included. A node that is cut off cannot know what the others
 //! do meanwhile, so it refuses, except for blobs, which it serves for a while, because a pull that has its manifest should
 //! end (protocols.md section 10, rule 7). At the weaker levels it looks first and asks when that is not good enough. A

@@ -1,4 +1,4 @@
-"""Runs of tests/chaos, tests/soak and tests/failpoints. node/docs/reliability.md says what each checks."""
+"""Runs of tests/chaos, tests/soak and tests/failpoints. deploy/docs/reliability.md says what each checks."""
 
 from pathlib import Path
 

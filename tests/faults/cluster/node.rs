@@ -250,7 +250,7 @@ impl Node {
     }
 
     /// Cuts the power of its machine. It stands still before its disk does, so that it tells nobody of a sync that the
-    /// shutdown of the file system takes back (`node/docs/reliability.md`).
+    /// shutdown of the file system takes back (`deploy/docs/reliability.md`).
     pub(crate) fn cut_power(&self) -> Result<()> {
         self.pause();
         let deadline = Instant::now() + STAND_STILL_TIME;
