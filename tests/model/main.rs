@@ -1,7 +1,7 @@
 //! The protocols of tickets, placement and garbage collection, checked in every order of events.
 //!
 //! `state.rs` says what there is, `actions.rs` and `commands.rs` what may happen, `properties.rs` what must hold,
-//! `mutants.rs` which shortcuts must be caught. The figures are in `deploy/docs/reliability.md`.
+//! `mutants.rs` which shortcuts must be caught. The bounds are in `deploy/docs/reliability.md`.
 
 mod actions;
 mod bucket;
