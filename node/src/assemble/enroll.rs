@@ -23,8 +23,9 @@ use crate::assemble::host::{Host, HttpServer, System};
 use crate::config::Config;
 use crate::config::harmless::Harmless;
 use crate::grpc::lobby::{self, Lobby};
-use crate::services::local_socket::LocalSocket;
-use crate::services::{address, credentials, seeds};
+use crate::host::local_socket::LocalSocket;
+use crate::host::{address, credentials};
+use crate::membership::seeds;
 
 const RETRY: Duration = Duration::from_millis(500);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);

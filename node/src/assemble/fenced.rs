@@ -13,8 +13,9 @@ use crate::assemble::host::Host;
 use crate::config::Config;
 use crate::config::harmless::Harmless;
 use crate::grpc::lobby::{self, Lobby};
-use crate::services::local_socket::LocalSocket;
-use crate::services::{address, credentials, remedy, seeds};
+use crate::host::local_socket::LocalSocket;
+use crate::host::{address, credentials};
+use crate::membership::{remedy, seeds};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const REMEDY: &str = "The node keeps its data, and its log explains how to rejoin the cluster";

@@ -19,8 +19,8 @@ use trust::Dialer;
 
 use crate::assemble::StartupError;
 use crate::config::{self, Config};
-use crate::services::journal::RaftReplica;
-use crate::services::journal::restore::Restorer;
+use crate::recovery::journal::RaftReplica;
+use crate::recovery::journal::restore::Restorer;
 
 /// The offline window of an idle node is shorter than configured by at most twice this.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);

@@ -21,17 +21,19 @@ use trust::Dialer;
 
 use crate::assemble::security::Security;
 use crate::config::Config;
-use crate::grpc::diagnostics::Reporter;
-use crate::grpc::{self, AdminParts, Services, Tokens};
+use crate::grpc::operator::AdminParts;
+use crate::grpc::operator::diagnostics::Reporter;
+use crate::grpc::{self, Services, Tokens};
+use crate::health::checks::Checks;
+use crate::health::disks::Disks;
+use crate::host::certificates::Keeper;
+use crate::host::{descriptors, memory};
 use crate::http::{
     self, Front, FrontOptions, HttpListener, HttpServer, Https, Locations, Probes, ServeOptions,
     Site, WebServices,
 };
+use crate::membership::discovery;
 use crate::metrics::{Collector, LastCheck};
-use crate::services::certificates::Keeper;
-use crate::services::checks::Checks;
-use crate::services::disks::Disks;
-use crate::services::{descriptors, memory, search};
 
 /// The maximum number of connections to the metrics port.
 const SCRAPERS_MAX: usize = 64;
@@ -49,11 +51,11 @@ pub(crate) struct Parts<'a> {
     pub(crate) blobs: &'a Arc<dyn BlobStore>,
     pub(crate) security: &'a Security,
     pub(crate) keeper: &'a Keeper,
-    pub(crate) membership: &'a crate::services::membership::Membership,
-    pub(crate) bucket: &'a Option<Arc<crate::services::journal::restore::Restorer>>,
+    pub(crate) membership: &'a crate::membership::Membership,
+    pub(crate) bucket: &'a Option<Arc<crate::recovery::journal::restore::Restorer>>,
     pub(crate) remotes: &'a crate::assemble::remotes::Remotes,
     pub(crate) requests: admin::requests::RecentRequests,
-    pub(crate) monitor: &'a Arc<crate::services::monitor::Monitor>,
+    pub(crate) monitor: &'a Arc<crate::health::monitor::Monitor>,
     pub(crate) proxies: http::Proxies,
     pub(crate) health: Arc<LastCheck>,
 }
@@ -177,7 +179,7 @@ pub(crate) fn services(
         heal: HealFront::new(NodeId(config.raw.node.id), registry.clone()),
         placement: PlacementFront::new(registry.clone()),
         backup: backup.with_node(region, authority),
-        others: grpc::handlers(&nodes, &shared, parts.bucket.clone()),
+        others: grpc::operator::handlers(&nodes, &shared, parts.bucket.clone()),
     };
     let (calls, streams) = adapters.build();
     let web = WebServices {
@@ -241,7 +243,7 @@ pub(crate) fn serve_http(
 ) -> impl Future<Output = ()> + Send + use<> {
     let (config, security, stop) = (parts.config, parts.security, web.stop.clone());
     let finding = parts.membership.finding.clone();
-    let gate = Some(security.gate(config, Box::new(move || search::expulsion(&finding))));
+    let gate = Some(security.gate(config, Box::new(move || discovery::expulsion(&finding))));
     let front = Front::with_parts(
         parts.registry.clone(),
         front_options(config),

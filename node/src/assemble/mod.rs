@@ -40,13 +40,13 @@ use crate::assemble::host::{Host, Stores, System};
 use crate::assemble::security::Security;
 use crate::config::Config;
 use crate::grpc;
+use crate::health::handover::Handover;
+use crate::host::certificates::Keeper;
+use crate::host::local_socket::LocalSocket;
+use crate::host::{credentials, descriptors};
+use crate::membership::Membership;
 use crate::otlp;
-use crate::services::certificates::Keeper;
-use crate::services::handover::Handover;
-use crate::services::journal::restore::Restorer;
-use crate::services::local_socket::LocalSocket;
-use crate::services::membership::Membership;
-use crate::services::{credentials, descriptors};
+use crate::recovery::journal::restore::Restorer;
 pub use crate::startup_error::StartupError;
 
 /// Time for tasks, consensus and the gRPC front to end, each.
@@ -222,12 +222,12 @@ impl Node {
         tend_reserve(disk.reserve, &work);
         let security = Security::start(config, &disk.directory, &raft, &credentials, &work)?;
         let (live, admin) = (&security.live, &security.admin);
-        crate::services::backups::start(live, loopback, admin, &credentials);
+        crate::recovery::backups::start(live, loopback, admin, &credentials);
         let keeper = serve_credentials(config, &raft, &credentials, socket, &work);
         let upper = floors::start(live, &raft, &stores.blobs, &dialer, &clients, &work)?;
         let remotes = remotes::start(config, &raft, &upper, &security, &dialer, &work)?;
         let bucket = upper.bucket.as_ref().map(|(_, bucket)| bucket.clone());
-        crate::services::rollback::start(config, &raft, admin, bucket.clone(), &work);
+        crate::recovery::rollback::start(config, &raft, admin, bucket.clone(), &work);
         let (grpc_stop, stopping) = (CancellationToken::new(), Arc::<AtomicBool>::default());
         let blob_services = (&upper.registry, &upper.replication);
         let membership = Membership::start(config, &raft, blob_services, &credentials, &work);

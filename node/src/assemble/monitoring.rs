@@ -14,8 +14,8 @@ use crate::assemble::remotes::Remotes;
 use crate::assemble::security::Security;
 use crate::assemble::stores::Stores;
 use crate::config::{BlobDuty, Config};
-use crate::services::monitor::{Monitor, SetupCheck};
-use crate::services::refill::{Refill, Start};
+use crate::health::monitor::{Monitor, SetupCheck};
+use crate::health::refill::{Refill, Start};
 use crate::startup_error::StartupError;
 
 /// Loads the [`Refill`] state. Call this function before Raft starts, while the state store still shows whether the

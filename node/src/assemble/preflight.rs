@@ -13,7 +13,7 @@ use metadata::ids::NodeId;
 use crate::assemble::StartupError;
 use crate::assemble::security;
 use crate::config::Config;
-use crate::services::credentials;
+use crate::host::credentials;
 
 /// Checks the configured files, data directory and listen addresses.
 ///

@@ -10,10 +10,11 @@ use runtime::{Job, Shutdown};
 
 use crate::assemble::fronts::Parts;
 use crate::config::Config;
+use crate::health::balancing::Work;
+use crate::health::readiness;
 use crate::http::{Probes, Readiness};
+use crate::membership::discovery;
 use crate::metrics::Collector;
-use crate::services::balancing::Work;
-use crate::services::{readiness, search};
 
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -129,7 +130,7 @@ fn readiness_of(parts: &Parts<'_>, stopping: &Arc<AtomicBool>, work: Work) -> Re
             .as_ref()
             .map(|found| format!("{}; ", found.describe()));
         let (monitor, is_stopping) = (monitor.clone(), stopping.load(Ordering::Relaxed));
-        let expulsion = search::expulsion(&finding);
+        let expulsion = discovery::expulsion(&finding);
         Box::pin(async move {
             if is_stopping {
                 return Err("stopping".to_owned());

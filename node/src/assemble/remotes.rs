@@ -17,7 +17,7 @@ use crate::assemble::security::Security;
 use crate::config::Config;
 use crate::grpc::MirrorPeers;
 use crate::http::Pending;
-use crate::services::takeover::Takeover;
+use crate::recovery::takeover::Takeover;
 
 pub(crate) struct Remotes {
     pub(crate) cache: Arc<Cache>,

@@ -192,7 +192,7 @@ impl Watched {
         let (name, action) = self.job;
         let mut job =
             Job::new(work, name, action, WATCH_INTERVAL).retrying(WATCH_INTERVAL, WATCH_INTERVAL);
-        let mut hangup = crate::services::hangup::subscribe();
+        let mut hangup = crate::host::hangup::subscribe();
         work.background("watch files", async move {
             let (mut seen, mut outcome) = (self.loaded.clone(), Ok(()));
             loop {

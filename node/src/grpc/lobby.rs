@@ -109,7 +109,7 @@ struct Reporter(Lobby, Harmless);
 #[tonic::async_trait]
 impl Diagnostics for Reporter {
     async fn report(&self, _: Request<wire::DiagnosticsRequest>) -> Reply<wire::DiagnosticsReport> {
-        Ok(Response::new(super::diagnostics::report(
+        Ok(Response::new(crate::grpc::operator::diagnostics::report(
             &self.1,
             String::new(),
         )))

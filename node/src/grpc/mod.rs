@@ -1,21 +1,14 @@
 //! The gRPC front: what other nodes and `clusterctl` ask. Consensus, blobs and administration share one port; the
 //! clients keep a connection of their own for each.
 
-mod admin;
-mod autopilot;
-mod bucket;
-mod check;
-pub(crate) mod diagnostics;
-mod enrollment;
 mod follow;
 mod greeting;
 mod guard;
 mod join;
 pub(crate) mod lobby;
 mod mirror;
-mod nodes;
 mod offload;
-mod overview;
+pub(crate) mod operator;
 mod relay;
 pub(crate) mod server;
 mod stripes;
@@ -24,10 +17,7 @@ use std::sync::Arc;
 
 use axum::extract::Request;
 use consensus::RaftNode;
-use proto::servers::Handlers;
-use registry::Registry;
 use replication::server::{BlobServer, tune};
-use storage::blob::BlobStore;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
@@ -39,8 +29,6 @@ pub(crate) use self::mirror::MirrorPeers;
 pub use join::Tokens;
 
 use self::server::{GrpcListener as _, GrpcServer};
-use crate::services::certificates::Keeper;
-use crate::services::journal::restore::Restorer;
 
 /// Everything the front serves.
 pub struct Services {
@@ -60,51 +48,6 @@ pub struct Services {
     pub dialer: Dialer,
     /// Cache misses of other nodes.
     pub cache: Arc<::mirror::cache::Cache>,
-}
-
-/// What administration needs besides consensus.
-#[derive(Clone)]
-pub struct AdminParts {
-    /// Consensus.
-    pub raft: Arc<RaftNode>,
-    /// For the disk's size.
-    pub blobs: Arc<dyn BlobStore>,
-    /// For the copies that are being made.
-    pub registry: Arc<Registry>,
-    /// Lets new nodes in.
-    pub tokens: Tokens,
-    /// Reaches the leader, so that an operator may ask any node.
-    pub dialer: Dialer,
-    /// What this node proves itself with.
-    pub keeper: Keeper,
-    /// Told to whoever asks.
-    pub http_address: String,
-    /// Told to whoever asks.
-    pub grpc_address: String,
-    /// For its readiness and its findings.
-    pub(crate) checks: crate::services::checks::Checks,
-    pub(crate) autopilot: Arc<::autopilot::Autopilot>,
-    /// The configuration from which join tokens pass settings on.
-    pub(crate) own_settings: Arc<crate::config::RawConfig>,
-    pub(crate) reporter: diagnostics::Reporter,
-    /// Ends long reads when the node stops.
-    pub stop: CancellationToken,
-}
-
-/// Returns the handlers of the administrative services that this crate implements.
-pub(crate) fn handlers(
-    parts: &AdminParts,
-    services: &::admin::Services,
-    restorer: Option<Arc<Restorer>>,
-) -> Vec<Handlers> {
-    let (administration, cluster) = (services.admin.clone(), services.cluster.clone());
-    vec![
-        admin::service(parts.clone()),
-        autopilot::service(parts.clone()),
-        bucket::service(parts.raft.clone(), administration, cluster, restorer),
-        diagnostics::service(parts.reporter.clone()),
-        enrollment::service(parts.clone()),
-    ]
 }
 
 /// Serves until `stop` those who belong to the cluster. The future ends with an error when the listener breaks.

@@ -30,8 +30,8 @@ use self::heal::{broken_images, repair, scrub};
 pub(crate) use self::health::LastCheck;
 use self::page::Page;
 use crate::config::compared::Compared;
-use crate::services::certificates;
-use crate::services::disks::{self, Disks};
+use crate::health::disks::{self, Disks};
+use crate::host::certificates;
 
 /// Collects metrics from a node's components.
 #[derive(Clone)]
@@ -39,7 +39,7 @@ pub(crate) struct Collector {
     pub(crate) work: Shutdown,
     pub(crate) raft: Arc<RaftNode>,
     pub(crate) registry: Arc<Registry>,
-    pub(crate) checks: crate::services::checks::Checks,
+    pub(crate) checks: crate::health::checks::Checks,
     pub(crate) disks: Disks,
     pub(crate) credentials: LiveCredentials,
     pub(crate) tls: Option<Arc<tls::Tls>>,

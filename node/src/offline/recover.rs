@@ -16,7 +16,7 @@ use trust::Dialer;
 
 use crate::assemble::{self, StartupError};
 use crate::config::Config;
-use crate::services::credentials;
+use crate::host::credentials;
 
 /// Replaying the log may take a while.
 const RECOVERY_TIME: Duration = Duration::from_secs(600);

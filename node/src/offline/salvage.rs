@@ -25,7 +25,7 @@ use trust::{ANY_NODE, Bearer, Dialer, link};
 
 use crate::assemble::StartupError;
 use crate::config::Config;
-use crate::services::credentials;
+use crate::host::credentials;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const PARALLEL: usize = 8;

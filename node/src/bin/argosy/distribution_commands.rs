@@ -133,7 +133,7 @@ fn clusterctl(config: &Config, flags: &GcFlags) -> Command {
     if config.raw.grpc.socket_file.as_os_str().is_empty() {
         command
             .arg("--secret-file")
-            .arg(node::credentials::secret_file(
+            .arg(node::host::credentials::secret_file(
                 config,
                 &config.raw.node.data_dir,
             ));

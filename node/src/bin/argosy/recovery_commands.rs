@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use input::{counted, plural};
 use metadata::ids::NodeId;
 use node::config::Config;
-use node::remedy;
+use node::membership::remedy;
 
 pub(crate) async fn recover(config: &Config, without: Vec<u64>) -> ExitCode {
     let lost = without.into_iter().map(NodeId).collect();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use node::assemble::{Node, StartupError};
 use node::config::{Config, Loaded};
-use node::remedy;
+use node::membership::remedy;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::{refuse, runtime};
@@ -41,7 +41,7 @@ pub(crate) fn serve(
         ..
     }: Loaded,
 ) -> ExitCode {
-    if let Err(error) = node::sandbox::check(&config.raw.node.data_dir) {
+    if let Err(error) = node::host::sandbox::check(&config.raw.node.data_dir) {
         return refuse(&error);
     }
     if let Err(error) = node::telemetry::start(&config.raw.telemetry) {
@@ -122,7 +122,7 @@ fn fail(error: &StartupError, config: &Config) -> ExitCode {
 }
 
 async fn enroll(config: &mut Config) -> Result<Option<Signals>, StartupError> {
-    node::hangup::listen().map_err(StartupError::Signals)?;
+    node::host::hangup::listen().map_err(StartupError::Signals)?;
     let listen = |kind| signal(kind).map_err(StartupError::Signals);
     let mut signals = Signals(
         listen(SignalKind::terminate())?,
@@ -136,7 +136,7 @@ async fn enroll(config: &mut Config) -> Result<Option<Signals>, StartupError> {
     {
         return Ok(None);
     }
-    node::kubernetes::find_zone(config).await;
+    node::membership::kubernetes::find_zone(config).await;
     Ok(Some(signals))
 }
 

@@ -110,11 +110,11 @@ impl Settings {
             environment,
             &flags,
         )?;
-        let limit = node::memory::limit(&loaded.config);
+        let limit = node::host::memory::limit(&loaded.config);
         limit.adopt();
         crate::allocator::fit(limit);
-        node::memory::fit(&mut loaded.config, limit);
-        let warning = node::memory::warning(&loaded.config, limit);
+        node::host::memory::fit(&mut loaded.config, limit);
+        let warning = node::host::memory::warning(&loaded.config, limit);
         loaded
             .warnings
             .extend(warning.map(|text| format!("this node {text}")));

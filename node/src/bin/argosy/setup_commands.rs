@@ -5,8 +5,8 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 use node::config::Config;
-use node::kubernetes::{ApiError, ensure_secret};
-use node::remedy::quoted;
+use node::membership::kubernetes::{ApiError, ensure_secret};
+use node::membership::remedy::quoted;
 use node::setup::{self, Founded, Identity, Joining, Machine, Restored, SetupError, Source};
 
 const TOKEN_MAX_BYTES: u64 = 32 << 10;

@@ -115,14 +115,15 @@ fn identify(path: &Path, directory: &OfflineDir, report: &mut Report) {
     );
     match directory.copy_of() {
         Ok(None) => {}
-        Ok(Some(original)) if !crate::remedy::is_only_voter(directory) => report.warning(
-            path,
-            format!(
-                "this directory is a copy of {}, and its cluster has other voters; see \
+        Ok(Some(original)) if !crate::membership::remedy::is_only_voter(directory) => report
+            .warning(
+                path,
+                format!(
+                    "this directory is a copy of {}, and its cluster has other voters; see \
                  deploy/docs/membership.md before starting a node on it",
-                original.display()
+                    original.display()
+                ),
             ),
-        ),
         Ok(Some(original)) => report.warning(
             path,
             format!(

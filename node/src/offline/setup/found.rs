@@ -17,7 +17,7 @@ use crate::assemble;
 use crate::assemble::security::Security;
 use crate::config::{Config, shared};
 use crate::grpc::Tokens;
-use crate::services::credentials;
+use crate::host::credentials;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const TOKEN_LIFETIME: Duration = Duration::from_secs(3600);

@@ -16,7 +16,7 @@ use super::machine::Machine;
 use super::{SetupError, between_steps, failed, require_none};
 use crate::assemble::{preflight, security};
 use crate::config::{Config, RawConfig};
-use crate::services::seeds;
+use crate::membership::seeds;
 
 const SERVICE_USER: &str = "argosy";
 const CA_EXTENSION: &str = "ca.crt";

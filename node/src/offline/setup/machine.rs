@@ -9,7 +9,7 @@ use super::network::{Network, ipv6_problem};
 use super::{SetupError, failed};
 use crate::config::shared::set;
 use crate::config::{Config, RawConfig};
-use crate::services::sandbox::{self, HIDDEN, READ_ONLY, RUNTIME_DIRECTORY};
+use crate::host::sandbox::{self, HIDDEN, READ_ONLY, RUNTIME_DIRECTORY};
 
 /// The path of the configuration file that the systemd unit uses.
 pub const SERVICE_CONFIG: &str = "/etc/argosy.toml";

@@ -334,7 +334,7 @@ async fn complete(
         .await
         .map_err(failed)?;
     let secret = ClusterSecret::load(&config.raw.cluster.secret_file)?;
-    let credentials = LiveCredentials::new(crate::services::credentials::issue(config, &secret)?)?;
+    let credentials = LiveCredentials::new(crate::host::credentials::issue(config, &secret)?)?;
     node.security.admin.refresh_settings();
     let read_level = node.security.live.get().raw.registry.read_level;
     let is_stored = node.security.live.get().is_set("registry.read_level");

@@ -99,7 +99,7 @@ impl Source {
 
     /// Builds the command `clusterctl backup restore`, or `clusterctl bucket restore` if `backup` is `None`.
     pub(super) fn command(&self, backup: Option<&str>) -> Command {
-        let mut command = Command::new(crate::services::backups::clusterctl());
+        let mut command = Command::new(crate::recovery::backups::clusterctl());
         command.arg("--output=json");
         match backup {
             Some(id) => {

@@ -10,7 +10,7 @@ use runtime::{Clock, Job, Shutdown};
 use trust::{ClusterSecret, Credentials, LiveCredentials, TrustError};
 
 use crate::config::Config;
-use crate::services::credentials;
+use crate::host::credentials;
 use crate::startup_error::StartupError;
 
 /// Between two looks at the files.
@@ -28,7 +28,7 @@ pub(crate) fn left(credentials: &Credentials, clock: &Clock) -> Option<Duration>
 
 /// Holds what this node proves itself with to what its files say. Clones are the same.
 #[derive(Clone)]
-pub struct Keeper {
+pub(crate) struct Keeper {
     config: Arc<Config>,
     live: LiveCredentials,
     /// Held from reading a file to the use of what it says, so that what is read first is not used last.
@@ -92,7 +92,7 @@ impl Keeper {
             reminded: None,
         };
         let clock = work.clock().clone();
-        let mut hangup = crate::services::hangup::subscribe();
+        let mut hangup = crate::host::hangup::subscribe();
         let job = Job::new(
             work,
             "credentials",

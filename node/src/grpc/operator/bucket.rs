@@ -17,7 +17,7 @@ use proto::servers::{self, Handlers};
 use rpc::{Auditor, Reply, reply};
 use tonic::{Request, Status};
 
-use crate::services::journal::restore::{LoadError, Restorer};
+use crate::recovery::journal::restore::{LoadError, Restorer};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 

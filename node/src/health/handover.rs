@@ -11,11 +11,11 @@ use replication::NodeReport;
 use replication::obstacles::Cause;
 use runtime::Age as _;
 
-use super::kubernetes::{Scale, StatefulSet};
-use super::membership::Membership;
 use super::monitor::Monitor;
 use super::stop_check::StopRule;
 use super::survey::Survey;
+use crate::membership::Membership;
+use crate::membership::kubernetes::{Scale, StatefulSet};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum age of a peer's report. A pod announces its termination for this long before it decides whether to stop.
@@ -209,7 +209,7 @@ impl Turn {
 mod tests {
     use super::Cause::{BlobDiskStalled, Comparing, LogDiskStalled, Stopping, Terminating};
     use super::*;
-    use crate::services::survey::tests::{ids, survey};
+    use crate::health::survey::tests::{ids, survey};
 
     /// Returns the turn of node 2, in a StatefulSet of the nodes 1 to 3 of which `ready` pass their probe.
     fn turn(mut survey: Survey, ready: &[u64], seconds: u64) -> Turn {

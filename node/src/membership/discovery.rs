@@ -29,7 +29,7 @@ use trust::{ANY_NODE, Cause, Dialer, LiveCredentials};
 pub(crate) use self::verdict::Finding;
 use self::verdict::{Answer, conclude, find_recovery, find_rival, others};
 use crate::config::Config;
-use crate::services::{remedy, seeds};
+use crate::membership::{remedy, seeds};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
@@ -275,7 +275,7 @@ impl Search {
     fn report(&self, finding: &Finding) {
         let (reason, secret) = (
             finding.describe(),
-            remedy::quoted(&crate::services::credentials::secret_file(
+            remedy::quoted(&crate::host::credentials::secret_file(
                 &self.config,
                 &self.config.raw.node.data_dir,
             )),

@@ -186,7 +186,7 @@ fn compared_on_wire(settings: &[Compared]) -> Vec<wire::ComparedSetting> {
 fn obstacles_on_wire(obstacles: Vec<Obstacle>) -> wire::Obstacles {
     let all = obstacles.into_iter().map(|obstacle| wire::Obstacle {
         cause: obstacle.cause.name().to_owned(),
-        is_problem: crate::services::monitor::is_problem(obstacle.cause),
+        is_problem: crate::health::monitor::is_problem(obstacle.cause),
         blocks_pulls: obstacle.blocks_pulls,
         reason: obstacle.reason,
     });

@@ -1,6 +1,11 @@
 //! The membership tasks of a running node: it asks to join the cluster, saves its peers' addresses, and hands over its
 //! vote and blobs before a Kubernetes scale-down.
 
+pub(crate) mod discovery;
+pub mod kubernetes;
+pub mod remedy;
+pub(crate) mod seeds;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,9 +28,8 @@ use tokio_util::sync::CancellationToken;
 use trust::{Dialer, LiveCredentials};
 
 use crate::config::Config;
-use crate::services::kubernetes::{ApiError, Scale, StatefulSet};
-use crate::services::search::Finding;
-use crate::services::seeds;
+use crate::membership::discovery::Finding;
+use crate::membership::kubernetes::{ApiError, Scale, StatefulSet};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(4);
@@ -57,7 +61,7 @@ impl Membership {
     ) -> Membership {
         let membership = Membership {
             autopilot: Autopilot::new(raft.clone(), work.clone()),
-            finding: crate::services::search::start(config, raft, registry, credentials, work),
+            finding: crate::membership::discovery::start(config, raft, registry, credentials, work),
             config: Arc::new(config.clone()),
             raft: raft.clone(),
             registry: registry.clone(),

@@ -10,7 +10,7 @@ use storage::layout;
 use storage::offline::OfflineDir;
 
 use crate::config::Config;
-use crate::services::credentials;
+use crate::host::credentials;
 use crate::startup_error::StartupError;
 
 const IF_DAMAGED: &str = "only if fsck finds the directory damaged";
@@ -176,7 +176,7 @@ fn replace_copy(config: &Config, command_line: &[String]) -> Vec<String> {
 
 fn has_seeds(config: &Config) -> bool {
     config.raw.cluster.enroll
-        && crate::services::seeds::read(config).is_ok_and(|peers| !peers.is_empty())
+        && crate::membership::seeds::read(config).is_ok_and(|peers| !peers.is_empty())
 }
 
 /// A copy keeps what it knows of its original: that one may still be in use, and then accepting is refused.

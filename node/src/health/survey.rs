@@ -135,12 +135,12 @@ pub(super) mod tests {
 
     use super::*;
 
-    pub(in crate::services) fn ids(nodes: &[u64]) -> Vec<NodeId> {
+    pub(in crate::health) fn ids(nodes: &[u64]) -> Vec<NodeId> {
         nodes.iter().copied().map(NodeId).collect()
     }
 
     /// Returns four healthy holders that all reach each other, with three voters and seven blobs on `holders`.
-    pub(in crate::services) fn survey(copies: u32, holders: &[u64]) -> Survey {
+    pub(in crate::health) fn survey(copies: u32, holders: &[u64]) -> Survey {
         let (mut topology, nodes) = (Topology::default(), ids(&[1, 2, 3, 4]));
         (topology.copies, topology.write_copies) = (copies, 1);
         topology
@@ -166,21 +166,21 @@ pub(super) mod tests {
     }
 
     impl Survey {
-        pub(in crate::services) fn reporting(mut self, node: u64, cause: Cause) -> Survey {
+        pub(in crate::health) fn reporting(mut self, node: u64, cause: Cause) -> Survey {
             self.report(node).causes.push(cause);
             self
         }
 
-        pub(in crate::services) fn silent(mut self, node: u64) -> Survey {
+        pub(in crate::health) fn silent(mut self, node: u64) -> Survey {
             self.reports.remove(&NodeId(node));
             self
         }
 
-        pub(in crate::services) fn replaced(self, node: u64) -> Survey {
+        pub(in crate::health) fn replaced(self, node: u64) -> Survey {
             self.silent(node).without(&[NodeId(node)])
         }
 
-        pub(in crate::services) fn report(&mut self, node: u64) -> &mut NodeReport {
+        pub(in crate::health) fn report(&mut self, node: u64) -> &mut NodeReport {
             self.reports.get_mut(&NodeId(node)).unwrap()
         }
     }

@@ -17,7 +17,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 use trust::LiveCredentials;
 
 use crate::config::Config;
-use crate::services::sandbox;
+use crate::host::sandbox;
 
 struct Clusterctl {
     program: PathBuf,

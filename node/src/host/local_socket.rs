@@ -18,7 +18,7 @@ use tokio::net::{UnixListener, UnixStream};
 use trust::{Bearer, Credentials, LiveCredentials};
 
 use crate::config::Config;
-use crate::services::address;
+use crate::host::address;
 use crate::startup_error::StartupError;
 
 /// After a failed accept: without file descriptors the next one would fail at once.

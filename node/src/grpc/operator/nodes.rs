@@ -48,7 +48,7 @@ impl AdminParts {
         let ask = async {
             trust::refused_certificate(status)?;
             let mut client =
-                crate::services::seeds::connect(&self.raft.address_of(node)?, &self.dialer)
+                crate::membership::seeds::connect(&self.raft.address_of(node)?, &self.dialer)
                     .await
                     .ok()?;
             let waits = client.identify(wire::IdentifyRequest {}).await.err()?;

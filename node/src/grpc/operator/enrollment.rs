@@ -140,7 +140,7 @@ impl Enrollment for EnrollmentService {
             }
             None => {
                 return Err(Status::failed_precondition(
-                    crate::services::checks::LOST_AUTHORITY,
+                    crate::health::checks::LOST_AUTHORITY,
                 ));
             }
             Some(current) => current,

@@ -15,7 +15,7 @@ use storage::layout::rollback;
 use tokio::time::Instant;
 
 use crate::config::Config;
-use crate::services::journal::restore::Restorer;
+use crate::recovery::journal::restore::Restorer;
 
 const INTERVAL: Duration = Duration::from_millis(200);
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(10);

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 use crate::config::Config;
 use crate::http::Pending;
-use crate::services::journal::restore::Restorer;
+use crate::recovery::journal::restore::Restorer;
 use crate::startup_error::StartupError;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);

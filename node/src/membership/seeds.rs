@@ -15,7 +15,7 @@ use trust::link::Network;
 use trust::{ANY_NODE, Bearer, ClusterSecret, Credentials, Dialer};
 
 use crate::config::Config;
-use crate::services::volume;
+use crate::host::volume;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const CALL_TIMEOUT: Duration = Duration::from_secs(12);

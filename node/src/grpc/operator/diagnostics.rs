@@ -28,7 +28,7 @@ impl Reporter {
     }
 }
 
-pub(super) fn report(harmless: &Harmless, metrics: String) -> DiagnosticsReport {
+pub(crate) fn report(harmless: &Harmless, metrics: String) -> DiagnosticsReport {
     let warnings = crate::telemetry::recent_warnings();
     DiagnosticsReport {
         settings: harmless.settings.clone(),

@@ -1,11 +1,11 @@
 use metadata::profile::BlobDuty;
 
 use super::*;
-use crate::services::survey::tests::{ids, survey};
+use crate::health::survey::tests::{ids, survey};
 
 impl StopRule {
     /// Returns the rule for a cluster whose autopilot is off.
-    pub(in crate::services) fn of(survey: Survey) -> StopRule {
+    pub(in crate::health) fn of(survey: Survey) -> StopRule {
         StopRule {
             survey,
             autopilot_voters: 0,

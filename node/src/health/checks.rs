@@ -16,10 +16,10 @@ use tls::Tls;
 use trust::x509::Certificate;
 use trust::{LiveCredentials, pem};
 
+use crate::health::stop_check::StopRule;
+use crate::health::survey::Survey;
+use crate::host::{address, expiry};
 use crate::http::Pending;
-use crate::services::stop_check::StopRule;
-use crate::services::survey::Survey;
-use crate::services::{address, expiry};
 
 pub(crate) const LOST_AUTHORITY: &str = "the CA that clients trust is encrypted with another cluster secret; put that \
     secret back, or replace the CA with `clusterctl certs ca --rotate`";
@@ -69,11 +69,11 @@ pub(crate) struct Checks {
     pub(crate) raft: Arc<consensus::RaftNode>,
     pub(crate) admin: Admin,
     pub(crate) autopilot: Arc<autopilot::Autopilot>,
-    pub(crate) finding: tokio::sync::watch::Receiver<Option<crate::services::search::Finding>>,
+    pub(crate) finding: tokio::sync::watch::Receiver<Option<crate::membership::discovery::Finding>>,
     pub(crate) access: Arc<Access>,
     pub(crate) registry: Arc<Registry>,
-    pub(crate) disks: crate::services::disks::Disks,
-    pub(crate) monitor: Arc<crate::services::monitor::Monitor>,
+    pub(crate) disks: crate::health::disks::Disks,
+    pub(crate) monitor: Arc<crate::health::monitor::Monitor>,
     /// The number of pods that the Helm chart has configured, or zero outside Kubernetes.
     pub(crate) pods: usize,
     /// The gRPC address that this node advertises.
@@ -107,7 +107,7 @@ impl Checks {
             self.finding
                 .borrow()
                 .as_ref()
-                .map(crate::services::search::Finding::describe),
+                .map(crate::membership::discovery::Finding::describe),
         );
         // List causes before their effects. For example, a node has no quorum while it waits for its bucket.
         [pending, found, below]
@@ -267,7 +267,9 @@ impl Checks {
         for (stranger, keeps_calling) in self.raft.strangers() {
             note_stranger(&mut findings, &stranger, keeps_calling);
         }
-        if let Some(rival @ crate::services::search::Finding::Rival(..)) = &*self.finding.borrow() {
+        if let Some(rival @ crate::membership::discovery::Finding::Rival(..)) =
+            &*self.finding.borrow()
+        {
             findings.problems.push(rival.describe());
         }
         self.note_authority(&mut findings);
