@@ -7,58 +7,29 @@
 //! This crate must not depend on gRPC, HTTP or Raft.
 
 mod accounts;
-mod audit;
-mod auth;
+pub mod airgap;
 pub mod backups;
-mod blocks;
 pub mod catalog;
 mod change;
 pub mod cluster;
 mod comparison;
-mod configured_webhooks;
 mod documents;
 mod error;
-mod explain;
-mod feed;
+mod events;
 pub mod gc;
-mod governance;
-mod grants;
+pub mod governance;
 mod health;
 mod history;
-mod imagesets;
-mod last_admin;
-mod listing;
-mod login;
-mod maintenance;
 mod names;
-mod namespaces;
 mod plan;
-mod preview;
 mod principal;
-pub mod quotas;
 mod releases;
-mod remotes;
-mod removal;
-mod repository_access;
-pub mod requests;
-mod resume;
-mod retention;
-mod retention_pause;
-mod routes;
-mod secrets;
-mod self_service;
 mod services;
 pub mod settings;
-mod skipped;
-pub mod snapshot;
+mod sites;
 mod teams;
 #[cfg(test)]
 mod tests;
-mod tokens;
-mod typos;
-mod upgrade;
-mod users_of;
-mod webhooks;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -74,23 +45,23 @@ use metadata::resource::{self, Kind, Stored};
 use metadata::view::{MetadataView, Stoppable};
 use runtime::{Shutdown, offload};
 
-pub use audit::{EventFilter, EventPage, Verified};
-pub use auth::{AuthStatus, ClusterSources, Decision};
+pub use accounts::auth::{AuthStatus, ClusterSources, Decision};
+pub use accounts::tokens::{CreatedToken, ListedToken};
 pub use change::Change;
-pub use configured_webhooks::WEBHOOK_PREFIX;
 pub use documents::read_offline;
 pub use error::AdminError;
+pub use events::audit::{EventFilter, EventPage, Verified};
+pub use events::configured_webhooks::WEBHOOK_PREFIX;
 pub use governance::Governance;
 pub use health::{describe_backlog, expiring_tokens};
-pub use imagesets::image_set_summaries;
-pub use namespaces::{Namespace, TeamEntry};
+pub use plan::preview::Preview;
 pub use plan::{Held, Review, ReviewOptions, Reviewed};
-pub use preview::Preview;
 pub use principal::Principal;
-pub use remotes::Remotes;
 pub use services::Services;
+pub use sites::imagesets::image_set_summaries;
+pub use sites::remotes::Remotes;
 pub use teams::name_prefix;
-pub use tokens::{CreatedToken, ListedToken};
+pub use teams::namespaces::{Namespace, TeamEntry};
 
 /// The outcome of an operation.
 pub type Result<T> = std::result::Result<T, AdminError>;
@@ -120,7 +91,7 @@ pub struct Admin {
     work: Shutdown,
     review: Review,
     settings: Option<Arc<settings::Settings>>,
-    segments: Arc<audit::Segments>,
+    segments: Arc<events::audit::Segments>,
 }
 
 impl Reviewed for Admin {

@@ -1,9 +1,9 @@
 //! The administrative services of one node, which gRPC, gRPC-Web, the REST API and the web UI share.
 
+use crate::airgap::Snapshots;
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::gc::GarbageCollection;
-use crate::snapshot::Snapshots;
 use crate::{Admin, Governance, Remotes, Review, Reviewed};
 
 /// All administrative services. A node builds them once, and clones share the same state.

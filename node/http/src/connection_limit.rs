@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use admin::requests::Kind;
+use admin::cluster::requests::Kind;
 use http::StatusCode;
 use parking_lot::Mutex;
 use proto::admin::RecentRequest;

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use access::Scope;
-use admin::requests::Kind;
+use admin::cluster::requests::Kind;
 use axum::body::{Body, HttpBody as _};
 use axum::response::Response;
 use config::AccessLog;

@@ -50,7 +50,7 @@ mod web;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use admin::requests::RecentRequests;
+use admin::cluster::requests::RecentRequests;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::State;

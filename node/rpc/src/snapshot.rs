@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admin::AdminError;
-use admin::snapshot::{
+use admin::airgap::{
     self as service, ExportOptions, ExportPart, ImportOptions, ImportStatus, OnConflict, Snapshots,
 };
 use airgap::{Inventory, Selection};

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use admin::airgap::Snapshots;
 use admin::catalog::Catalog;
 use admin::cluster::Cluster;
 use admin::gc::GarbageCollection;
-use admin::snapshot::Snapshots;
 use consensus::RaftNode;
 use futures::future::OptionFuture;
 use metadata::ids::NodeId;
@@ -54,7 +54,7 @@ pub(crate) struct Parts<'a> {
     pub(crate) membership: &'a crate::membership::Membership,
     pub(crate) bucket: &'a Option<Arc<crate::recovery::journal::restore::Restorer>>,
     pub(crate) remotes: &'a crate::assemble::remotes::Remotes,
-    pub(crate) requests: admin::requests::RecentRequests,
+    pub(crate) requests: admin::cluster::requests::RecentRequests,
     pub(crate) monitor: &'a Arc<crate::health::monitor::Monitor>,
     pub(crate) proxies: http::Proxies,
     pub(crate) health: Arc<LastCheck>,

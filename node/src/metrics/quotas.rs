@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use admin::quotas;
+use admin::governance::quotas;
 use consensus::RaftNode;
 use metadata::log;
 use proto::admin::QuotaUse;

@@ -9,9 +9,11 @@ use async_trait::async_trait;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use metadata::ids::NodeId;
+use node::assemble::host::{
+    GrpcListener, GrpcServer, Host, HttpHandler, HttpListener, HttpServer, Stores,
+};
 use node::assemble::{Node, StartupError};
 use node::config::Config;
-use node::host::{GrpcListener, GrpcServer, Host, HttpHandler, HttpListener, HttpServer, Stores};
 use runtime::{Clock, ManualClock};
 use storage::blob::MemoryBlobs;
 use storage::error::StorageError;

@@ -1,6 +1,8 @@
 //! Scheduled backups. Their progress is replicated, so that a new leader can resume where the previous one stopped.
 
 mod copies;
+pub(crate) mod resume;
+pub(crate) mod secrets;
 mod steps;
 mod worker;
 

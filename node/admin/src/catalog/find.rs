@@ -11,8 +11,8 @@ use super::commits::Built;
 use super::repositories::matcher;
 use super::versions::{self, Firsts, VersionKey};
 use super::{Catalog, is_attached};
+use crate::governance::users_of::each_user;
 use crate::names::Reader;
-use crate::users_of::each_user;
 use crate::{Principal, Result, plan};
 
 const PAGE_MAX: usize = 1000;

@@ -13,7 +13,8 @@ use oci::{RepositoryName, TypedImage, glob_matches};
 use proto::admin::{Repository, RepositoryPage};
 
 use super::{Catalog, unknown};
-use crate::{Principal, Result, quotas};
+use crate::governance::quotas;
+use crate::{Principal, Result};
 
 const PAGE_MAX: usize = 1000;
 /// The largest number of objects (tags, manifests and blobs) for which a repository's size is computed on every

@@ -17,8 +17,9 @@ use registry::routes::Routes;
 use webhook::{AllowedHosts, Webhooks};
 
 use super::{Changed, Compared, Entry, Phrases, first_added, patterns, sync, without_remarks};
+use crate::Result;
+use crate::accounts::typos;
 use crate::plan::{Warning, harms, hints, some_images};
-use crate::{Result, typos};
 
 /// If a cache limit is below this number of bytes, the user has probably forgotten the unit.
 const CACHE_MIN_BYTES: u64 = 10_000;

@@ -11,9 +11,10 @@ use metadata::view::MetadataView;
 use proto::resource as pb;
 
 use super::{Changed, Compared, Comparison, Entry, Phrases, patterns};
+use crate::accounts::{tokens, typos};
+use crate::airgap::TrustedKeys;
 use crate::plan::{Warning, harms, hints};
-use crate::snapshot::TrustedKeys;
-use crate::{Result, teams, tokens, typos};
+use crate::{Result, teams};
 
 impl Compared for Grants {
     fn faults(entry: &Entry<'_, pb::Grant>) -> Result<Phrases> {

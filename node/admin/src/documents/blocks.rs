@@ -1,4 +1,4 @@
-//! The document format of blocks. An entry does not list the platforms of an index, which [`crate::blocks`] fills in.
+//! The document format of blocks. An entry does not list the platforms of an index, which [`crate::governance::blocks`] fills in.
 
 use ::policy::block::Blocks;
 use metadata::policy;
@@ -9,8 +9,9 @@ use serde_json::{Value, json};
 
 use super::Described;
 use super::fields::{Fields, Parsed};
+use crate::Result;
+use crate::governance::blocks;
 use crate::teams::Authority;
-use crate::{Result, blocks};
 
 impl Described for Blocks {
     fn read(fields: &mut Fields) -> Parsed<(String, Block)> {

@@ -36,9 +36,9 @@ use self::described::{Described, Handling};
 pub(crate) use self::diff::compare;
 use self::parse::{Entry, Lists};
 use self::prune::{has_prunable, prune};
+use crate::airgap::TrustedKeys;
 use crate::comparison::{self, Field};
 use crate::plan::{Review, Warning, hints, state_after};
-use crate::snapshot::TrustedKeys;
 use crate::teams::Authority;
 use crate::{AdminError, Result};
 

@@ -18,8 +18,8 @@ use webhook::{AllowedHosts, Webhooks};
 use super::fields::{Fields, Parsed, show_size};
 use super::{Described, Handling};
 use crate::Remotes;
+use crate::airgap::TrustedKeys;
 use crate::plan::Warning;
-use crate::snapshot::TrustedKeys;
 use crate::teams::Delegated;
 
 impl Described for Grants {
@@ -48,7 +48,7 @@ impl Described for Memberships {
     fn read(fields: &mut Fields) -> Parsed<(String, pb::Membership)> {
         let (member, group) = (
             Subject::account(&fields.required("member")?)?,
-            crate::grants::group_name(&fields.required("group")?)?,
+            crate::accounts::grants::group_name(&fields.required("group")?)?,
         );
         Ok((
             Memberships::name(&member, &group),

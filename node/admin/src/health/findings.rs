@@ -12,7 +12,8 @@ use registry::Registry;
 use registry::fill::RESTORE_JOB;
 use registry::heal::{LossKind, LossPage};
 
-use crate::{Admin, Result, backups, blocking, skipped};
+use crate::sites::skipped;
+use crate::{Admin, Result, backups, blocking};
 
 const IMAGES_SHOWN: usize = 20;
 
@@ -58,12 +59,12 @@ impl Admin {
             findings
                 .cluster_warnings
                 .extend(admin.look(|view| Ok(super::tokens::warnings(view, admin.now_ms())?))?);
-            admin.look(|view| crate::imagesets::note_findings(view, &mut findings))?;
+            admin.look(|view| crate::sites::imagesets::note_findings(view, &mut findings))?;
 
             findings.cluster_warnings.extend(admin.hold_warning()?);
             findings
                 .cluster_problems
-                .extend(admin.look(crate::upgrade::floor_problem)?);
+                .extend(admin.look(crate::cluster::upgrade::floor_problem)?);
             backups::note_overdue(&mut findings, &admin.look(backups::status)?, admin.now_ms());
             findings
                 .cluster_warnings
@@ -103,7 +104,7 @@ impl Admin {
     }
 
     fn hold_warning(&self) -> Result<Option<String>> {
-        let upgrade = self.look(crate::upgrade::status)?;
+        let upgrade = self.look(crate::cluster::upgrade::status)?;
         Ok(upgrade.is_held.then(|| {
             format!(
                 "the upgrade is held at feature level {}, so newer features stay off; run \
@@ -120,7 +121,7 @@ fn note_pauses(view: &dyn MetadataView, findings: &mut Findings) -> Result<()> {
     findings.cluster_warnings.extend(
         maintenance.map(|notice| format!("{notice} (`clusterctl maintenance off` ends this)")),
     );
-    let retention = crate::retention_pause::is_paused(view)?.then(|| {
+    let retention = crate::governance::retention_pause::is_paused(view)?.then(|| {
         "retention is paused because the cluster was restored. Run `clusterctl retention run --dry-run` to see what \
          would be deleted, and then `clusterctl retention resume`"
             .to_owned()
@@ -128,7 +129,7 @@ fn note_pauses(view: &dyn MetadataView, findings: &mut Findings) -> Result<()> {
     findings.cluster_warnings.extend(retention);
     findings
         .cluster_warnings
-        .extend(crate::resume::paused_webhooks(view)?);
+        .extend(crate::backups::resume::paused_webhooks(view)?);
     Ok(())
 }
 

@@ -11,7 +11,8 @@ use metadata::view::MetadataView;
 use proto::admin::TeamUsage;
 
 use super::levels;
-use crate::{Result, quotas, teams};
+use crate::governance::quotas;
+use crate::{Result, teams};
 
 /// Figures are stored for this many teams, the largest ones.
 const RECORDED_MAX: usize = 2000;

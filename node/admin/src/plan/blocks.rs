@@ -14,7 +14,7 @@ use oci::{Digest, RepositoryName, Tag, glob_matches};
 
 use super::{Action, Planner, counted};
 use crate::Result;
-use crate::users_of::each_user;
+use crate::governance::users_of::each_user;
 
 /// Returns the names of the blocks that `change` writes or deletes.
 pub(super) fn changed(change: &ChangeResources) -> impl Iterator<Item = &str> {

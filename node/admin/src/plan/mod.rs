@@ -5,6 +5,7 @@
 
 mod blocks;
 mod expiry;
+pub(crate) mod preview;
 mod pulls;
 mod quotas;
 mod review;

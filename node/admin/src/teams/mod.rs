@@ -3,6 +3,7 @@
 mod accounts;
 mod kinds;
 mod list;
+pub(crate) mod namespaces;
 mod rules;
 
 use std::collections::{BTreeSet, HashMap};

@@ -152,7 +152,7 @@ impl Cluster {
         let view = self.fixture.images.log.snapshot();
         let schedule = crate::backups::status(&view).unwrap();
         let sync = resource::get::<mirror::sync::Progress>(&view, "copy").unwrap();
-        let retention = crate::retention_pause::is_paused(&view).unwrap();
+        let retention = crate::governance::retention_pause::is_paused(&view).unwrap();
         let all = [
             ("retention", retention),
             ("sync", sync.is_none()),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use admin::requests::RecentRequests;
+use admin::cluster::requests::RecentRequests;
 use proto::admin::diagnostics_server::Diagnostics;
 use proto::admin::{
     DiagnosticsReport, DiagnosticsRequest, ListRequestsRequest, LocalUsage, LocalUsageRequest,

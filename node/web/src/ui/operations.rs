@@ -1,8 +1,8 @@
 //! UI pages for the cluster, garbage collection, webhooks and snapshots.
 
+use admin::airgap::TrustedKeys;
 use admin::cluster::{ClusterMap, MappedNode};
 use admin::gc::DryRun;
-use admin::snapshot::TrustedKeys;
 use askama::Template;
 use axum::extract::Query;
 use axum::response::Response;

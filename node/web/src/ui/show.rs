@@ -132,6 +132,6 @@ pub(super) fn nearly_full(
 ) -> impl Iterator<Item = &proto::admin::QuotaUse> {
     quotas
         .iter()
-        .filter(|one| admin::quotas::is_nearly_full(one))
+        .filter(|one| admin::governance::quotas::is_nearly_full(one))
         .take(5)
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use admin::snapshot::{ImportReport, ImportStatus};
+use admin::airgap::{ImportReport, ImportStatus};
 use airgap::Selection;
 use oci::{DOCKER_HUB, Digest, ImageName, Reference, RepositoryName, Tag};
 use proto::admin::SetImageStatus;

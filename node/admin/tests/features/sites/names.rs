@@ -2,7 +2,7 @@
 
 use std::assert_matches;
 
-use admin::snapshot::{ImportReport, ImportStatus};
+use admin::airgap::{ImportReport, ImportStatus};
 use admin::{AdminError, Review, ReviewOptions, Reviewed as _};
 use airgap::Selection;
 use futures::TryStreamExt as _;

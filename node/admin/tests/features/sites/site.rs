@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use admin::Remotes;
-use admin::snapshot::{
+use admin::airgap::{
     ExportOptions, ExportPart, ImportOptions, ImportReport, ImportStatus, OnConflict, Snapshots,
 };
 use airgap::{Inventory, Selection, Signature};

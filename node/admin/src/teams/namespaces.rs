@@ -9,10 +9,11 @@ use metadata::resource::Stored;
 use proto::admin::{CreateTokenReply, CreateTokenRequest, DescribedResource, QuotaUse};
 use proto::resource::{Grant, Robot};
 
+use crate::accounts::tokens;
+use crate::governance::quotas;
 use crate::teams::{self, Authority};
 use crate::{
     Admin, ListedToken, PAGE, Principal, Result, Review, Reviewed as _, blocking, documents,
-    quotas, tokens,
 };
 
 const RULES: [&str; 5] = ["immutable", "retention", "scan", "signature", "block"];

@@ -16,7 +16,8 @@ use proto::record::Event;
 use registry::{Caller, Copies, Freshness};
 use tokio::sync::Semaphore;
 
-use crate::{AdminError, Governance, Principal, Result, blocking, deadline, tokens};
+use crate::accounts::tokens;
+use crate::{AdminError, Governance, Principal, Result, blocking, deadline};
 
 const PLATFORMS_MAX: usize = 1024;
 const PURGED_MAX: usize = 100;

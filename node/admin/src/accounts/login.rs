@@ -7,7 +7,8 @@ use access::kinds::Tokens;
 use metadata::resource;
 use proto::admin::{CreateTokenRequest, LoginReply, LogoutReply, WhoAmIReply};
 
-use crate::{Admin, AdminError, Principal, Result, tokens};
+use crate::accounts::tokens;
+use crate::{Admin, AdminError, Principal, Result};
 
 const LIFETIME_MS: u64 = 30 * 86_400_000;
 

@@ -5,7 +5,8 @@ use metadata::view::MetadataView;
 use proto::admin::ResumeRequest;
 use webhook::Webhooks;
 
-use crate::{Admin, Change, Principal, Result, backups, webhooks};
+use crate::events::webhooks;
+use crate::{Admin, Change, Principal, Result, backups};
 
 /// Returns a health warning if a restore has paused any webhook.
 pub(crate) fn paused_webhooks(view: &dyn MetadataView) -> Result<Option<String>> {

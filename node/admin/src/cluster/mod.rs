@@ -1,4 +1,9 @@
-//! The cluster map, which combines the status reports of all reachable nodes. It works without a quorum.
+//! The cluster map, which combines the status reports of all reachable nodes. It works without a quorum. The
+//! submodules manage upgrades and maintenance mode, and find recent requests.
+
+pub(crate) mod maintenance;
+pub mod requests;
+pub(crate) mod upgrade;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

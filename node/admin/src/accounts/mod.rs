@@ -1,4 +1,15 @@
-//! Local users, robots and their tokens.
+//! Local users and robots. The submodules manage logins, tokens and permissions.
+
+pub(crate) mod auth;
+pub(crate) mod grants;
+pub(crate) mod last_admin;
+pub(crate) mod listing;
+pub(crate) mod login;
+pub(crate) mod removal;
+pub(crate) mod repository_access;
+pub(crate) mod self_service;
+pub(crate) mod tokens;
+pub(crate) mod typos;
 
 use access::htpasswd::Htpasswd;
 use access::kinds::{Locks, PasswordPolicy, Robots, SsoIdentities, Tokens, Users};

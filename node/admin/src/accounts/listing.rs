@@ -7,8 +7,8 @@ use metadata::view::MetadataView;
 use prost::Message as _;
 use proto::admin::ListedResource;
 
-use crate::snapshot::TrustedKeys;
-use crate::tokens::{self, Manager};
+use crate::accounts::tokens::{self, Manager};
+use crate::airgap::TrustedKeys;
 use crate::{Admin, PAGE, Principal, Result};
 
 /// The size in bytes after which a page ends. It is well below gRPC's message size limit.

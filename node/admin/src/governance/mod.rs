@@ -1,7 +1,13 @@
 //! Applies resource documents and manages image policies.
 
+pub(crate) mod blocks;
+pub(crate) mod explain;
+pub mod quotas;
+pub(crate) mod retention;
+pub(crate) mod retention_pause;
 mod scans;
 mod unsearched;
+pub(crate) mod users_of;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,13 +33,13 @@ use proto::resource::SignatureRule;
 use registry::Registry;
 use tokio::sync::Semaphore;
 
+use crate::accounts::removal;
 use crate::change::{Prepared, Proposal};
 use crate::comparison::Intent;
 use crate::documents::parse;
-use crate::imagesets::{self, SetOptions};
-use crate::{
-    Admin, Change, Principal, Result, blocking, blocks, documents, names, plan, remotes, removal,
-};
+use crate::sites::imagesets::{self, SetOptions};
+use crate::sites::remotes;
+use crate::{Admin, Change, Principal, Result, blocking, documents, names, plan};
 
 const BLANK_INPUT: &str =
     "the input names no kind of resource, so there is nothing to apply or prune";
