@@ -37,7 +37,7 @@ pub enum StartupError {
     Bucket(#[from] bucket::BucketError),
     /// The storage in `storage.import_from` cannot be opened.
     #[error("storage.import_from: {0}")]
-    Import(#[from] mirror::MirrorError),
+    Import(#[from] registry::content::ContentError),
     /// The cluster has several nodes, but no cluster secret is configured.
     #[error(
         "cluster.secret_file is not set, but a multi-node cluster needs a secret; create one with `clusterctl certs \

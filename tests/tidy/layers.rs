@@ -197,9 +197,7 @@ pub(crate) const ROOMS: &[Room] = &[
     ),
     room(
         "responses",
-        &[
-            "oci", "metadata", "runtime", "registry", "access", "mirror", "admin",
-        ],
+        &["oci", "metadata", "runtime", "registry", "access", "admin"],
     ),
     room(
         "web",

@@ -247,7 +247,7 @@ impl Front {
         let pushed = (repository, reference, &tags[..]);
         let manifest = (content_type.as_ref(), &bytes[..]);
         (self.admit_attachment(head, pushed, is_create_only, manifest)).await?;
-        let time = head.parts.headers.get(mirror::TAG_TIME_HEADER);
+        let time = head.parts.headers.get(registry::content::TAG_TIME_HEADER);
         head.caller.source_time = time.map(|time| {
             metadata::ids::Timestamp(time.to_str().unwrap_or_default().parse().unwrap_or(0))
         });

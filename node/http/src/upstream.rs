@@ -6,11 +6,11 @@ use axum::body::Body;
 use axum::response::Response;
 use http::header::{CONTENT_LENGTH, CONTENT_RANGE, RANGE, WARNING};
 use http::{HeaderValue, Method, StatusCode};
-use mirror::MirrorError;
 use mirror::cache::{
     BlobRequest, Cache, Content, Place, Presence, PullError, TagFreshness, Target,
 };
 use oci::{Digest, ErrorCode, Page, Reference, RepositoryName, Route, Tag, media_type};
+use registry::content::ContentError;
 use registry::{Freshness, Seen};
 use responses::HttpError;
 use serde_json::json;
@@ -153,13 +153,15 @@ impl Front {
         let found = match found.await {
             // Docker Hub responds with "denied" for unknown repositories. Report "not found" instead, because clients
             // check for the manifest before their first push.
-            Err(MirrorError::Denied(_)) if hides_errors => {
-                Err(MirrorError::NotFound(format!("the manifest {reference}")))
+            Err(ContentError::Denied(_)) if hides_errors => {
+                Err(ContentError::NotFound(format!("the manifest {reference}")))
             }
             // Helm, ORAS and crane send a manifest HEAD before a first push. Answer it locally, so that pushes work
             // while the default upstream is failing.
             Err(
-                MirrorError::Unavailable(_) | MirrorError::RateLimited(_) | MirrorError::Invalid(_),
+                ContentError::Unavailable(_)
+                | ContentError::RateLimited(_)
+                | ContentError::Invalid(_),
             ) if is_head && hides_errors && self.may_create(head, requested) => {
                 return self
                     .head_manifest(head.renewed(self), requested, reference)
@@ -204,7 +206,7 @@ impl Front {
         // may exist upstream.
         let unknown = "the upstream is unavailable, and no content of this repository is cached";
         let list = cache.tags_of(places, page.last.is_none()).await?;
-        let list = list.ok_or_else(|| MirrorError::Unavailable(unknown.to_owned()))?;
+        let list = list.ok_or_else(|| ContentError::Unavailable(unknown.to_owned()))?;
         let response = self.tag_page(requested, &list.tags, page)?;
         Ok(if list.is_partial {
             partial(response)

@@ -15,9 +15,9 @@ use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use runtime::{Pacer, Turns};
 
-use crate::error::optional;
-use crate::store::{Destination, Document, Source};
-use crate::{MirrorError, Result};
+use registry::content::optional;
+use registry::content::{ContentError, Result};
+use registry::content::{Destination, Document, Source};
 
 const BLOBS_AT_ONCE: usize = 4;
 const MANIFESTS_MAX: usize = 10_000;
@@ -117,8 +117,8 @@ struct Open {
     is_new: bool,
 }
 
-fn lacking(what: impl std::fmt::Display) -> MirrorError {
-    MirrorError::Invalid(format!("the destination lacks {what}"))
+fn lacking(what: impl std::fmt::Display) -> ContentError {
+    ContentError::Invalid(format!("the destination lacks {what}"))
 }
 
 impl<'a> Copier<'a> {
@@ -176,7 +176,7 @@ impl<'a> Copier<'a> {
         stored
             .contains(&digest)
             .then_some(())
-            .ok_or_else(|| MirrorError::NotFound(format!("the manifest {digest}")))
+            .ok_or_else(|| ContentError::NotFound(format!("the manifest {digest}")))
     }
 
     /// Reads a manifest from the destination if it was already copied and reads there are not rate limited. Otherwise
@@ -197,7 +197,7 @@ impl<'a> Copier<'a> {
         while let Some(step) = walk.step() {
             match step {
                 Step::Read(_) if open.len() > DEPTH_MAX || walk.size() > MANIFESTS_MAX => {
-                    return Err(MirrorError::Invalid(format!(
+                    return Err(ContentError::Invalid(format!(
                         "more than {MANIFESTS_MAX} manifests, or nested deeper than {DEPTH_MAX}"
                     )));
                 }
@@ -252,7 +252,7 @@ impl<'a> Copier<'a> {
     /// Turns a "denied" response to a signature or referrer lookup into a warning, because some registries respond that
     /// way for content that does not exist.
     fn probed<T>(&self, pair: &Pair, outcome: Result<Vec<T>>) -> Result<Vec<T>> {
-        if let Err(error @ MirrorError::Denied(_)) = &outcome {
+        if let Err(error @ ContentError::Denied(_)) = &outcome {
             self.warn(
                 format!(
                     "{} may have signatures or referrers that are not copied",
@@ -281,7 +281,7 @@ impl<'a> Copier<'a> {
         if pair.attached.is_empty() && (is_new || pair.is_named || !self.trusts_tag_lists) {
             for found in self.source_of(pair).attached_tags(&pair.from, digest).await {
                 let found = found.map_err(|error| match error {
-                    MirrorError::Invalid(reason) => MirrorError::Denied(reason),
+                    ContentError::Invalid(reason) => ContentError::Denied(reason),
                     error => error,
                 });
                 tags.extend(self.probed(pair, found.map(|found| vec![found]))?);
@@ -339,13 +339,13 @@ impl<'a> Copier<'a> {
                 .put_filtered(&pair.to, document, left_out)
                 .await
             {
-                Err(MirrorError::Invalid(reason)) if is_partly_cached => {
+                Err(ContentError::Invalid(reason)) if is_partly_cached => {
                     let topic = format!("{} has images that are only partly cached", pair.from);
                     self.warn(
                         topic,
                         format_args!("the destination refuses them: {reason}"),
                     );
-                    return Err(MirrorError::NotFound("a platform".to_owned()));
+                    return Err(ContentError::NotFound("a platform".to_owned()));
                 }
                 outcome => outcome?,
             }
@@ -363,13 +363,13 @@ impl<'a> Copier<'a> {
     ) -> Result<bool> {
         let (manifest, is_stored) = (&open.manifest, |child: &Digest| stored.contains(child));
         if let Some(platform) = self.platforms.missing(manifest, is_stored) {
-            return Err(MirrorError::NotFound(format!("the image for {platform}")));
+            return Err(ContentError::NotFound(format!("the image for {platform}")));
         }
         let absent = match manifest.completeness(is_stored) {
             Completeness::Whole => return Ok(false),
             Completeness::Sparse(absent) => absent,
             Completeness::Hollow(child) => {
-                return Err(MirrorError::NotFound(format!(
+                return Err(ContentError::NotFound(format!(
                     "the listed manifest {child}"
                 )));
             }
@@ -399,7 +399,7 @@ impl<'a> Copier<'a> {
             return Ok(true);
         };
         match self.destination.referrers(&pair.to, &subject.digest).await {
-            Err(MirrorError::Denied(_)) => Ok(false),
+            Err(ContentError::Denied(_)) => Ok(false),
             listed => Ok(listed?.contains(&open.document.digest)),
         }
     }

@@ -11,11 +11,11 @@ use object_store::{GetResult, ObjectMeta, ObjectStore, ObjectStoreExt as _};
 use oci::distribution::{DATABASE_MARKER, DATABASE_REFUSAL, Link, ROOT, blob_path, is_ignored};
 use oci::{Digest, Reference, RepositoryName, Tag};
 
-use crate::error::optional;
 use crate::listing::{Lister, Listing};
-use crate::store::{ByteStream, Document, Source};
-use crate::unreadable::UnreadableFiles;
-use crate::{MirrorError, Result};
+use crate::unreadable::{UnreadableFiles, store_failed};
+use registry::content::optional;
+use registry::content::{ByteStream, Document, Source};
+use registry::content::{ContentError, Result};
 
 const MANIFEST_MAX_BYTES: u64 = 32 << 20;
 const LINKS_AT_ONCE: usize = 16;
@@ -44,15 +44,6 @@ fn path(below_root: &str) -> Path {
 
 fn data(digest: &Digest) -> Path {
     path(&blob_path(digest))
-}
-
-impl From<object_store::Error> for MirrorError {
-    fn from(error: object_store::Error) -> MirrorError {
-        match error {
-            object_store::Error::NotFound { path, .. } => MirrorError::NotFound(path),
-            error => MirrorError::unavailable(error),
-        }
-    }
 }
 
 impl Storage {
@@ -85,7 +76,7 @@ impl Storage {
         self.lister
             .list(&path("repositories"))
             .await
-            .map_err(MirrorError::unavailable)?;
+            .map_err(ContentError::unavailable)?;
         self.unreadable.note_unlisted(directory, &error);
         Ok(Listing::default())
     }
@@ -126,7 +117,7 @@ impl Storage {
     async fn read(&self, path: &Path, limit_bytes: u64) -> Result<Bytes> {
         let object = self.open(path).await?;
         if object.meta.size > limit_bytes {
-            return Err(MirrorError::Invalid(format!(
+            return Err(ContentError::Invalid(format!(
                 "{path} is larger than {limit_bytes} bytes"
             )));
         }
@@ -156,7 +147,7 @@ impl Storage {
             return Ok(true);
         };
         match self.unreadable.classify(path, error).await {
-            MirrorError::NotFound(_) => Ok(false),
+            ContentError::NotFound(_) => Ok(false),
             error if error.is_retryable() => Err(error),
             _ => Ok(true),
         }
@@ -167,9 +158,9 @@ impl Storage {
             self.store
                 .head(&Path::from(DATABASE_MARKER))
                 .await
-                .map_err(MirrorError::from),
+                .map_err(store_failed),
         )? {
-            Some(_) => Err(MirrorError::Denied(format!(
+            Some(_) => Err(ContentError::Denied(format!(
                 "the storage cannot be imported: {DATABASE_REFUSAL}"
             ))),
             None => Ok(()),
@@ -181,7 +172,7 @@ impl Storage {
         let files = self
             .store
             .list(Some(&path("blobs")))
-            .map_err(MirrorError::unavailable);
+            .map_err(ContentError::unavailable);
         files
             .try_fold(0, async |total: u64, file| {
                 Ok(total.saturating_add(file.size))
@@ -289,7 +280,7 @@ impl Source for Storage {
     async fn manifest(&self, _: &RepositoryName, reference: &Reference) -> Result<Document> {
         let digest = reference
             .digest()
-            .ok_or_else(|| MirrorError::NotFound(format!("the tag {reference}")))?;
+            .ok_or_else(|| ContentError::NotFound(format!("the tag {reference}")))?;
         Document::check(
             Some(digest),
             None,

@@ -1,6 +1,8 @@
 //! The HTTP headers by which caches and sync rules cooperate with another Argosy cluster. Other registries ignore them.
 
+use metadata::query;
 use oci::{Algorithm, Digest};
+use registry::content::{ContentError, Local, Result};
 
 /// A pull-through cache sends its cluster's fingerprint in this header. In a response, the header has the value
 /// [`INCOMPLETE`] or [`OWN`].
@@ -37,4 +39,11 @@ pub const REPAIR: &str = "repair";
 pub(crate) fn fingerprint(cluster_id: &str) -> String {
     let digest = Digest::of(Algorithm::Sha256, cluster_id.as_bytes());
     format!("{:.16}", digest.hex().to_string())
+}
+
+/// Returns the text that identifies this cluster to other registries.
+pub(crate) fn own_fingerprint(local: &Local) -> Result<String> {
+    let cluster = local.look(query::cluster)?;
+    let cluster = cluster.ok_or_else(|| ContentError::unavailable("the cluster is not formed"))?;
+    Ok(fingerprint(&cluster.cluster_id))
 }

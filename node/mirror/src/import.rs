@@ -22,9 +22,10 @@ use tokio::sync::watch;
 use crate::copy::{Copier, Pair};
 use crate::distribution::Storage;
 use crate::listing::Lister;
-use crate::local::Local;
-use crate::store::Source as _;
-use crate::{MirrorError, Result};
+use crate::unreadable::store_failed;
+use registry::content::Local;
+use registry::content::Source as _;
+use registry::content::{ContentError, Result};
 
 const LEVEL_TIMEOUT: Duration = Duration::from_secs(15);
 const REGISTRATION_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -62,7 +63,7 @@ pub fn note_skipped(record: &mut StorageImport, name: &str, reason: &str) {
 struct Imported {
     tags: u64,
     /// The names of the skipped images, with their errors.
-    skipped: Vec<(String, MirrorError)>,
+    skipped: Vec<(String, ContentError)>,
     /// The repository's name, if it has manifests but no tags.
     untagged_repository: Option<String>,
 }
@@ -97,7 +98,7 @@ impl Import {
             local: Local {
                 log,
                 registry,
-                subject: crate::age::IMPORT_SUBJECT.to_owned(),
+                subject: registry::content::IMPORT_SUBJECT.to_owned(),
             },
             storage,
             location,
@@ -113,11 +114,11 @@ impl Import {
     ) -> Result<Option<Import>> {
         let repositories = std::path::Path::new(root).join("docker/registry/v2/repositories");
         if !repositories.try_exists().map_err(|error| {
-            MirrorError::Unavailable(format!("{}: {error}", repositories.display()))
+            ContentError::Unavailable(format!("{}: {error}", repositories.display()))
         })? {
             return Ok(None);
         }
-        let store = Arc::new(LocalFileSystem::new_with_prefix(root)?);
+        let store = Arc::new(LocalFileSystem::new_with_prefix(root).map_err(store_failed)?);
         Ok(Some(Import::of_storage(
             log,
             registry,
@@ -134,7 +135,7 @@ impl Import {
                 // Clients can see this status, so show only `Denied` errors. Other errors may reveal paths and host
                 // names.
                 pending.send_replace(Some(match &error {
-                    MirrorError::Denied(reason) => reason.clone(),
+                    ContentError::Denied(reason) => reason.clone(),
                     _ => {
                         "retrying the import of the previous registry's storage; see the node's log"
                             .to_owned()
@@ -168,7 +169,7 @@ impl Import {
             .require_level(FLOOR, runtime::now() + LEVEL_TIMEOUT);
         level
             .await
-            .map_err(|error| MirrorError::Unavailable(error.to_string()))?;
+            .map_err(|error| ContentError::Unavailable(error.to_string()))?;
         let (names, copier) = (
             self.storage.repository_names().await?,
             Copier::new(&self.storage, &self.local),
@@ -251,7 +252,7 @@ impl Import {
         }
         match registry.space_lacking(left_bytes).await {
             0 => Ok(()),
-            lacking_bytes => Err(MirrorError::Denied(format!(
+            lacking_bytes => Err(ContentError::Denied(format!(
                 "the previous registry's storage cannot be imported yet: {} are left to copy, and \
                  the disk needs {} more free space",
                 ByteSize(left_bytes).display().iec(),
@@ -367,6 +368,6 @@ impl Import {
             .propose(Command::Publish(publish))
             .await?
             .map(drop)
-            .map_err(MirrorError::unavailable)
+            .map_err(ContentError::unavailable)
     }
 }

@@ -6,30 +6,18 @@
 //!
 //! This crate must not depend on HTTP servers, gRPC or Raft.
 
-mod age;
-mod assumed;
 pub mod block;
 pub mod cache;
 mod copy;
 mod distribution;
-mod error;
 pub mod headers;
 pub mod import;
 mod listing;
-mod local;
 mod remote;
 mod rule_scope;
 pub mod selection;
-mod store;
+mod streams;
 pub mod sync;
 mod unreadable;
 
-pub use age::{TAG_TIME_HEADER, dated, known_age, last_change};
-pub use assumed::Assumed;
-pub use error::{MirrorError, optional};
-pub use local::Local;
 pub use remote::{Challenge, Connector, normalize_endpoint, normalize_upstream};
-pub use store::{ByteStream, Destination, Document, Source};
-
-/// A result whose error type is [`MirrorError`].
-pub type Result<T> = std::result::Result<T, MirrorError>;

@@ -20,8 +20,9 @@ use oci::{Digest, Reference, RepositoryName};
 use proto::resource::{Selected, SnapshotRecord, SyncRule};
 use runtime::{Age as _, Job, Shutdown};
 
-use crate::age::SYNC_SUBJECT_PREFIX as SYNC_PREFIX;
-use crate::{Local, MirrorError, Result, rule_scope};
+use crate::rule_scope;
+use metadata::event::SYNC_SUBJECT_PREFIX as SYNC_PREFIX;
+use registry::content::{ContentError, Local, Result};
 
 type Read<T> = std::result::Result<T, ViewError>;
 
@@ -335,59 +336,59 @@ fn due(view: &dyn MetadataView, stored: &Stored<Selected>) -> Read<Option<Due>> 
     Ok(Some(Due::Delete(Command::ExpireTags(expire))))
 }
 
-impl Local {
-    /// Writes selection records.
-    pub async fn note_selections(&self, notes: &[Note]) -> Result<()> {
-        for notes in notes.chunks(RECORDS_PER_ENTRY) {
-            let mut change = ChangeResources::default();
-            for (name, record) in notes {
-                change.puts.push(resource::put_command::<Records>(
-                    name,
-                    record.clone(),
-                    None,
-                )?);
-            }
-            let outcome = self.propose(Command::ChangeResources(change)).await?;
-            outcome.map_err(MirrorError::unavailable)?;
+/// Writes selection records.
+pub async fn note_selections(local: &Local, notes: &[Note]) -> Result<()> {
+    for notes in notes.chunks(RECORDS_PER_ENTRY) {
+        let mut change = ChangeResources::default();
+        for (name, record) in notes {
+            change.puts.push(resource::put_command::<Records>(
+                name,
+                record.clone(),
+                None,
+            )?);
         }
-        Ok(())
+        let outcome = local.propose(Command::ChangeResources(change)).await?;
+        outcome.map_err(ContentError::unavailable)?;
     }
+    Ok(())
+}
 
-    /// Deletes images whose pruning was deferred and that nothing needs any more, and removes obsolete records. Returns
-    /// how long the scan took.
-    async fn prune_spared(&self) -> Result<Duration> {
-        let started = runtime::now();
-        let names = self.scan(|view| {
-            let mut names = Vec::new();
-            for stored in resource::list::<Records>(view, "", None, usize::MAX)? {
-                names.extend(due(view, &stored)?.map(|_| stored.name));
-            }
-            Ok(names)
-        });
-        let names = names.await?;
-        let spent = started.age();
-        for name in names {
-            // Check the record again, because the state may have changed during the preceding deletes.
-            let current = self.look(|view| match resource::get::<Records>(view, &name)? {
-                Some(stored) => Ok(due(view, &stored)?.map(|due| (due, stored))),
-                None => Ok(None),
-            })?;
-            // A rejected proposal is ignored, because the job's next run checks the record again.
-            drop(match current {
-                Some((Due::Forget, stored)) => {
-                    self.propose(resource::delete::<Records>(&name, Some(stored.revision)))
-                        .await?
-                }
-                Some((Due::Delete(command), stored)) if self.registry.require_deletes().is_ok() => {
-                    self.acting_as(stored.body.spared_by)
-                        .delete(Deleter::Pruning, command)
-                        .await?
-                }
-                _ => continue,
-            });
+/// Deletes images whose pruning was deferred and that nothing needs any more, and removes obsolete records. Returns
+/// how long the scan took.
+async fn prune_spared(local: &Local) -> Result<Duration> {
+    let started = runtime::now();
+    let names = local.scan(|view| {
+        let mut names = Vec::new();
+        for stored in resource::list::<Records>(view, "", None, usize::MAX)? {
+            names.extend(due(view, &stored)?.map(|_| stored.name));
         }
-        Ok(spent)
+        Ok(names)
+    });
+    let names = names.await?;
+    let spent = started.age();
+    for name in names {
+        // Check the record again, because the state may have changed during the preceding deletes.
+        let current = local.look(|view| match resource::get::<Records>(view, &name)? {
+            Some(stored) => Ok(due(view, &stored)?.map(|due| (due, stored))),
+            None => Ok(None),
+        })?;
+        // A rejected proposal is ignored, because the job's next run checks the record again.
+        drop(match current {
+            Some((Due::Forget, stored)) => {
+                local
+                    .propose(resource::delete::<Records>(&name, Some(stored.revision)))
+                    .await?
+            }
+            Some((Due::Delete(command), stored)) if local.registry.require_deletes().is_ok() => {
+                local
+                    .acting_as(stored.body.spared_by)
+                    .delete(Deleter::Pruning, command)
+                    .await?
+            }
+            _ => continue,
+        });
     }
+    Ok(spent)
 }
 
 pub(crate) fn start(local: Local, work: &Shutdown) {
@@ -402,7 +403,7 @@ pub(crate) fn start(local: Local, work: &Shutdown) {
         "prune images that no sync rule, import or image set needs any more",
         async move {
             loop {
-                if let Some(Ok(spent)) = job.run(local.prune_spared()).await {
+                if let Some(Ok(spent)) = job.run(prune_spared(&local)).await {
                     job.run_next_in(INTERVAL.max(spent * DUTY));
                 }
             }

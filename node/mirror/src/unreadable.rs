@@ -11,7 +11,7 @@ use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt as _};
 use parking_lot::Mutex;
 
 use crate::listing::Lister;
-use crate::{MirrorError, Result};
+use registry::content::{ContentError, Result};
 
 /// A file counts as unreadable after this many failed reads at the same offset.
 const FAILURES_MIN: usize = 3;
@@ -22,7 +22,7 @@ pub(crate) struct UnreadableFiles {
     /// A small file that was read recently. Reading it again shows whether the store works.
     readable: Mutex<Option<Path>>,
     /// The error of each file that has been found unreadable.
-    errors: Mutex<HashMap<Path, MirrorError>>,
+    errors: Mutex<HashMap<Path, ContentError>>,
     /// The error of each directory that could not be listed during this attempt.
     unlisted: Mutex<BTreeMap<Path, String>>,
     /// The directories skipped for an invalid name or a link loop, each with the reason. They are not retried, because an
@@ -90,7 +90,7 @@ impl UnreadableFiles {
             tokio::time::sleep(PAUSE).await;
             for (directory, reason) in &unlisted {
                 if lister.list(directory).await.is_ok() || !self.store_works().await {
-                    return Err(MirrorError::Unavailable(format!("{directory}: {reason}")));
+                    return Err(ContentError::Unavailable(format!("{directory}: {reason}")));
                 }
             }
         }
@@ -103,16 +103,16 @@ impl UnreadableFiles {
     }
 
     /// Converts the error from reading a file. The result is retryable unless the file keeps failing while the store works.
-    pub(crate) async fn classify(&self, path: &Path, error: object_store::Error) -> MirrorError {
-        let error = MirrorError::from(error);
+    pub(crate) async fn classify(&self, path: &Path, error: object_store::Error) -> ContentError {
+        let error = store_failed(error);
         if !error.is_retryable() {
             return error;
         }
         let message = format!("failed to read {path}: {error}");
         if !self.keeps_failing(path).await {
-            return MirrorError::Unavailable(message);
+            return ContentError::Unavailable(message);
         }
-        let error = MirrorError::Invalid(message);
+        let error = ContentError::Invalid(message);
         self.errors.lock().insert(path.clone(), error.clone());
         error
     }
@@ -151,6 +151,14 @@ impl UnreadableFiles {
         async { self.store.get(&other).await?.bytes().await }
             .await
             .is_ok()
+    }
+}
+
+/// Converts an error of the object store.
+pub(crate) fn store_failed(error: object_store::Error) -> ContentError {
+    match error {
+        object_store::Error::NotFound { path, .. } => ContentError::NotFound(path),
+        error => ContentError::unavailable(error),
     }
 }
 

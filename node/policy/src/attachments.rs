@@ -2,14 +2,14 @@
 //! same signatures inside a manifest that a runtime could run.
 
 use metadata::{policy, query};
-use mirror::{MirrorError, Result};
 use oci::{Manifest, ManifestKind, MediaType, RepositoryName, Tag};
+use registry::content::{ContentError, Result};
 
 use crate::class::Class;
 use crate::{Policies, Pull};
 
 impl Policies {
-    /// Returns [`MirrorError::Denied`] if a push would move `tag` from an attachment to a manifest that is none, and the
+    /// Returns [`ContentError::Denied`] if a push would move `tag` from an attachment to a manifest that is none, and the
     /// pusher must keep that attachment. Call this function only for a pusher who lacks the role `maintain`.
     pub async fn require_attachment(
         &self,
@@ -44,7 +44,7 @@ impl Policies {
         if is_attachment {
             return Ok(());
         }
-        Err(MirrorError::Denied(format!(
+        Err(ContentError::Denied(format!(
             "the push would make the tag {tag} hold more than signatures and other attachments, which needs the \
              role maintain"
         )))

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use metadata::query;
 pub use mirror::block::{Blocked, Blocks, PLATFORMS_MAX, covers};
-use mirror::{Result, optional};
+use registry::content::{Result, optional};
 
 use crate::{Policies, Pull};
 

@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 
 use bytes::{Bytes, BytesMut};
 use futures::TryStreamExt as _;
-use mirror::{MirrorError, Result, Source};
 use oci::{Digest, Manifest, ManifestKind, RepositoryName, media_type};
+use registry::content::{ContentError, Result, Source};
 use tokio::sync::Semaphore;
 
 use self::sniff::Config;
@@ -168,7 +168,7 @@ async fn content(
     prefix(source, name, digest, limit)
         .await
         .map_err(|error| match error {
-            MirrorError::NotFound(_) => MirrorError::Unavailable(format!(
+            ContentError::NotFound(_) => ContentError::Unavailable(format!(
                 "cannot read the blob {digest}, which is needed to check the scan and signature \
                  rules"
             )),

@@ -1,6 +1,6 @@
 //! The error type of the policy checks on pulls.
 
-use mirror::MirrorError;
+use registry::content::ContentError;
 
 /// The reason why a pull is not served. `Denied` and `Hidden` contain the rule's explanation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -13,5 +13,5 @@ pub enum PolicyError {
     Hidden(String),
     /// The image, its signature or the state could not be read.
     #[error(transparent)]
-    Unreadable(MirrorError),
+    Unreadable(ContentError),
 }

@@ -1,8 +1,8 @@
 //! The exceptions to pull rules. A client reads an image's manifest before it pushes or deletes the image, and pull
 //! rules must not block those operations.
 
-use mirror::MirrorError;
 use oci::Reference;
+use registry::content::ContentError;
 
 use crate::{Policies, PolicyError, Pull, Requester};
 
@@ -121,7 +121,7 @@ impl Policies {
             reference: request.reference,
         };
         let mut reason = match self.admit_for(pull, requester).await {
-            Err(MirrorError::Denied(reason)) => reason,
+            Err(ContentError::Denied(reason)) => reason,
             Err(error) => return Err(PolicyError::Unreadable(error)),
             Ok(()) => {
                 if !request.is_sync && !request.is_helm_push() {

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use metadata::changes::Changes;
 use metadata::{difference, query};
-use mirror::{Assumed, Result};
 use oci::{Digest, Reference, RepositoryName, Tag};
+use registry::content::{Assumed, Result};
 
 use crate::{Policies, Pull, Requester, Rules};
 
@@ -107,7 +107,7 @@ impl Policies {
         source: Option<&RepositoryName>,
     ) -> Result<Forecast> {
         let has = |name| {
-            Ok::<_, mirror::MirrorError>(
+            Ok::<_, registry::content::ContentError>(
                 self.local
                     .look(|view| query::manifest(view, name, &digest))?
                     .is_some(),

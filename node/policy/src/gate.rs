@@ -9,8 +9,8 @@ use metadata::view::{MetadataView, ViewError};
 use metadata::{event, policy, query};
 use mirror::block::BlockCache;
 use mirror::cache::Target;
-use mirror::{MirrorError, Result, Source};
 use oci::{Digest, Manifest, MediaType, Reference, RepositoryName};
+use registry::content::{ContentError, Result, Source};
 
 use proto::admin::{ImageVerdict, SignatureCheck};
 use proto::resource::{ScanRule, SignatureRule};
@@ -208,13 +208,13 @@ impl Policies {
         Ok(())
     }
 
-    /// Checks a pull against the rules. Returns [`MirrorError::Denied`] with the reason if a rule refuses it.
+    /// Checks a pull against the rules. Returns [`ContentError::Denied`] with the reason if a rule refuses it.
     pub(crate) async fn admit_for(&self, pull: &Pull<'_>, requester: Requester<'_>) -> Result<()> {
         let rules = self.rules(pull.repository)?;
         if rules.have_effect()
             && let Some(refusal) = Box::pin(self.refusal_by(&rules, pull, requester)).await?
         {
-            return Err(MirrorError::Denied(refusal));
+            return Err(ContentError::Denied(refusal));
         }
         Ok(())
     }

@@ -23,7 +23,7 @@ use metadata::command::Command;
 use metadata::policy::{QuotaUsages, Quotas, quota_id};
 use metadata::view::{MetadataView, ViewError};
 use metadata::{log, resource};
-use mirror::{Local, Result};
+use registry::content::{Local, Result};
 use runtime::{Clock, Job, Live, Shutdown};
 
 pub use error::PolicyError;
@@ -53,7 +53,7 @@ pub struct Policies {
     gates: gate::State,
     pulls: pulls::State,
     /// The simulated state, if this instance was created by [`Policies::assuming`] to predict the effects of a change.
-    assumed: Option<mirror::Assumed>,
+    assumed: Option<registry::content::Assumed>,
 }
 
 impl Policies {

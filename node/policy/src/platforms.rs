@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use metadata::query;
-use mirror::{Result, optional};
 use oci::{Digest, Manifest, RepositoryName};
+use registry::content::{Result, optional};
 
 use crate::class::Class;
 use crate::{Policies, Pull};

@@ -17,10 +17,10 @@ use metadata::pulls::{parts, stamp};
 use metadata::resource::{ABSENT, SINGLETON};
 use metadata::view::{MetadataView, ViewError};
 use metadata::{query, resource};
-use mirror::{MirrorError, Result};
 use oci::{Digest, RepositoryName};
 use parking_lot::{Mutex, MutexGuard};
 use proto::resource::LastPull;
+use registry::content::{ContentError, Result};
 use runtime::{DryRun, Job, Shutdown};
 use tokio::sync::Notify;
 
@@ -265,7 +265,7 @@ impl Policies {
     /// Writes the buffered pulls of the images in `only`, or of all images.
     async fn record_pending(&self, only: Option<Vec<Image>>) -> Result<()> {
         if !self.local.log.has_quorum() {
-            return Err(MirrorError::Unavailable(LogError::QuorumLost.to_string()));
+            return Err(ContentError::Unavailable(LogError::QuorumLost.to_string()));
         }
         let pulled = self.pulls.take(only);
         for (number, batch) in pulled.chunks(BATCH).enumerate() {

@@ -21,9 +21,9 @@ use metadata::command::{Command, ExpireTags};
 use metadata::maintenance;
 use metadata::view::{MetadataView, ViewError};
 use metadata::{log, policy, query, resource};
-use mirror::{MirrorError, Result};
 use oci::{Digest, RepositoryName, Tag, glob_matches};
 use proto::admin::{RetainReply, TagDecision};
+use registry::content::{ContentError, Result};
 use runtime::{Job, Shutdown};
 
 pub use self::outlook::{NextRun, Outlook, expiring_rule, next_run, outlook};
@@ -299,7 +299,7 @@ impl Policies {
                         .propose(Command::ExpireTags(command.clone()))
                         .await?
                         .is_ok();
-                Ok::<_, MirrorError>(Vec::from_iter(is_done.then_some(command)))
+                Ok::<_, ContentError>(Vec::from_iter(is_done.then_some(command)))
             });
             let done = steps
                 .buffer_unordered(COMMANDS_AT_ONCE)

@@ -48,6 +48,7 @@ mod broken;
 mod buffering;
 mod confirmed;
 mod consistency;
+pub mod content;
 mod download;
 pub mod error;
 mod facts;

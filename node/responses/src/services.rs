@@ -5,8 +5,8 @@ use admin::AdminError;
 use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use http::header::RETRY_AFTER;
-use mirror::MirrorError;
 use oci::ErrorCode;
+use registry::content::ContentError;
 
 use crate::HttpError;
 
@@ -79,14 +79,14 @@ impl From<AdminError> for HttpError {
 impl HttpError {
     /// Converts an upstream's error into an HTTP error. `missing` is the OCI error code to use if the content was not
     /// found.
-    pub fn of_upstream(error: MirrorError, missing: ErrorCode) -> HttpError {
+    pub fn of_upstream(error: ContentError, missing: ErrorCode) -> HttpError {
         let message = error.to_string();
         match error {
-            MirrorError::NotFound(_) => HttpError::new(StatusCode::NOT_FOUND, missing, message),
-            MirrorError::Denied(_) => {
+            ContentError::NotFound(_) => HttpError::new(StatusCode::NOT_FOUND, missing, message),
+            ContentError::Denied(_) => {
                 HttpError::new(StatusCode::FORBIDDEN, ErrorCode::Denied, message)
             }
-            MirrorError::RateLimited(wait) => HttpError::new(
+            ContentError::RateLimited(wait) => HttpError::new(
                 StatusCode::TOO_MANY_REQUESTS,
                 ErrorCode::TooManyRequests,
                 message,
@@ -95,10 +95,10 @@ impl HttpError {
                 RETRY_AFTER,
                 &wait.map_or(60, |wait| wait.as_secs()).to_string(),
             ),
-            MirrorError::Invalid(_) => {
+            ContentError::Invalid(_) => {
                 HttpError::new(StatusCode::BAD_GATEWAY, ErrorCode::Unavailable, message)
             }
-            MirrorError::Unavailable(_) => HttpError::new(
+            ContentError::Unavailable(_) => HttpError::new(
                 StatusCode::SERVICE_UNAVAILABLE,
                 ErrorCode::Unavailable,
                 message,
@@ -108,8 +108,8 @@ impl HttpError {
     }
 }
 
-impl From<MirrorError> for HttpError {
-    fn from(error: MirrorError) -> HttpError {
+impl From<ContentError> for HttpError {
+    fn from(error: ContentError) -> HttpError {
         HttpError::of_upstream(error, ErrorCode::NameUnknown)
     }
 }

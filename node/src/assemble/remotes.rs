@@ -4,9 +4,10 @@
 use std::sync::Arc;
 
 use consensus::RaftNode;
+use mirror::Connector;
 use mirror::cache::{Cache, Parts};
-use mirror::{Connector, Local};
 use policy::Policies;
+use registry::content::Local;
 use runtime::Shutdown;
 use trust::Dialer;
 

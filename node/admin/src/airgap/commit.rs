@@ -72,8 +72,7 @@ impl Snapshots {
             Err(AdminError::Conflict) => return Ok(None),
             published => published?,
         };
-        self.local(verdict.subject())
-            .note_selections(&verdict.selections)
+        mirror::selection::note_selections(&self.local(verdict.subject()), &verdict.selections)
             .await?;
         if let Some(set) = &job.set {
             self.store_set(set, &verdict.subject()).await?;
@@ -94,8 +93,8 @@ impl Snapshots {
         }))
     }
 
-    pub(super) fn local(&self, subject: String) -> mirror::Local {
-        mirror::Local {
+    pub(super) fn local(&self, subject: String) -> registry::content::Local {
+        registry::content::Local {
             log: self.admin.log.clone(),
             registry: self.registry.clone(),
             subject,

@@ -399,11 +399,12 @@ impl Snapshots {
                 .map(|member| member.name)
                 .filter(|image| !import.members.contains_key(image)),
         );
-        Ok(local
-            .change_members(&import.name, &images, |_, image, before| {
+        Ok(
+            mirror::cache::change_members(&local, &import.name, &images, |_, image, before| {
                 Ok(update(image, before))
             })
-            .await?)
+            .await?,
+        )
     }
 
     /// Writes the image set resource. Every write makes the leader check the set's images again.

@@ -165,7 +165,7 @@ impl Past {
                     tag,
                     from,
                     to,
-                    pushed_at: mirror::known_age(earlier),
+                    pushed_at: registry::content::known_age(earlier),
                 });
             } else if since.emptied.contains_key(name) {
                 unmoved.extend(to.map(|digest| (tag, digest)));
@@ -305,7 +305,7 @@ impl Past {
                         tag,
                         from: done.digest,
                         to: before.digest,
-                        pushed_at: mirror::known_age(earlier),
+                        pushed_at: registry::content::known_age(earlier),
                     });
                 } else {
                     self.skip(

@@ -15,11 +15,12 @@ use metadata::pattern::RepositoryPattern;
 use metadata::resource::{self, ABSENT, Invalid, Kind};
 use metadata::view::MetadataView;
 use mirror::cache::{self, Cache, Upstreams};
+use mirror::normalize_upstream;
 use mirror::sync::{self, Progress, Rules};
-use mirror::{MirrorError, normalize_upstream};
 use prost::Message as _;
 use proto::admin::{AddUpstreamRequest, UpstreamStatus};
 use proto::resource::{RemoteEndpoint, RemoteSecret, SyncProgress, SyncRule, Upstream};
+use registry::content::ContentError;
 
 use crate::change::Proposal;
 
@@ -39,10 +40,10 @@ pub struct Remotes {
 
 crate::reviewed_by_admin!(Remotes);
 
-impl From<MirrorError> for AdminError {
-    fn from(error: MirrorError) -> AdminError {
+impl From<ContentError> for AdminError {
+    fn from(error: ContentError) -> AdminError {
         match error {
-            MirrorError::NotFound(what) => AdminError::NotFound(what),
+            ContentError::NotFound(what) => AdminError::NotFound(what),
             error if error.is_retryable() => AdminError::Unavailable(error.to_string()),
             error => Invalid(error.to_string()).into(),
         }

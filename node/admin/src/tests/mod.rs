@@ -66,7 +66,7 @@ fn start_with(fixture: &Fixture, options: AccessOptions) -> Admin {
 
 fn start_governance(fixture: &Fixture) -> Governance {
     let registry = fixture.registry();
-    let local = mirror::Local {
+    let local = registry::content::Local {
         log: fixture.log(),
         registry: registry.clone(),
         subject: String::new(),

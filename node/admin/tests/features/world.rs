@@ -147,7 +147,7 @@ impl World {
         let admin = Admin::start(log, access.clone(), Arc::new(Alone), work.clone());
         let registry = fixture.registry();
         let cache = fixture.cache(&registry);
-        let local = mirror::Local {
+        let local = registry::content::Local {
             // The real scan job must not run, because the steps store the results.
             log: counting(false),
             registry: registry.clone(),

@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 
 use super::manifests::{Key, Reason, key};
 use super::{Cache, Target};
-use crate::Result;
+use registry::content::Result;
 
 const TAGS_MAX: usize = 1024;
 const RETRY: Duration = Duration::from_secs(1);

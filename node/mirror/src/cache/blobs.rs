@@ -22,8 +22,9 @@ use super::owners::unless_silent;
 use super::ranges::NEAR_BYTES;
 use super::spool::{self, Spool};
 use super::{Cache, Target};
-use crate::store::{ByteStream, skipping};
-use crate::{MirrorError, Result};
+use crate::streams::skipping;
+use registry::content::ByteStream;
+use registry::content::{ContentError, Result};
 
 const DOWNLOADS_AT_ONCE: usize = 64;
 /// The maximum number of times that one stream resumes from another node.
@@ -235,7 +236,7 @@ impl Cache {
                         None,
                     )))
                 }
-                _ => Err(MirrorError::Unavailable(format!(
+                _ => Err(ContentError::Unavailable(format!(
                     "node {owner} stopped sending a blob"
                 ))),
             }
@@ -352,7 +353,7 @@ impl Cache {
                     return Ok(Blob::Arriving(size_bytes, bytes.boxed()));
                 }
                 Stage::Done(Ok(None)) if waits => {
-                    return Err(MirrorError::unavailable(
+                    return Err(ContentError::unavailable(
                         "the blob cannot be cached; check the disks and quotas",
                     ));
                 }
@@ -375,7 +376,7 @@ impl Cache {
         reader: Option<OwnedSemaphorePermit>,
     ) -> Result<Blob> {
         let reader =
-            reader.ok_or_else(|| MirrorError::unavailable("too many blobs are being fetched"))?;
+            reader.ok_or_else(|| ContentError::unavailable("too many blobs are being fetched"))?;
         if offset > 0
             && let Some(bytes) = self.separate_range(target, digest, offset..u64::MAX).await
         {
@@ -426,7 +427,7 @@ impl Cache {
         };
         self.blobs.fills.join(&self.work, key, first, async move |sender| {
             let outcome = cache.fill(&target, &digest, &sender).await;
-            if let Err(error @ (MirrorError::Invalid(_) | MirrorError::Unavailable(_))) = &outcome {
+            if let Err(error @ (ContentError::Invalid(_) | ContentError::Unavailable(_))) = &outcome {
                 tracing::warn!(repository = %target.local, %digest, %error, "failed to cache a blob");
             }
             Fill { repository: target.local, stage: Stage::Done(outcome) }

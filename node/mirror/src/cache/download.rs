@@ -8,7 +8,7 @@ use oci::{Digest, RangeSet};
 use registry::{BlobInfo, Caller, Client, Download, RegistryError, Seen};
 
 use super::{Blob, Cache, Target};
-use crate::{ByteStream, MirrorError};
+use registry::content::{ByteStream, ContentError};
 
 /// The body of the response to a GET request for a blob.
 #[allow(
@@ -40,7 +40,7 @@ pub enum PullError {
     Registry(#[from] RegistryError),
     /// The error occurred while fetching from the upstream registry.
     #[error(transparent)]
-    Upstream(#[from] MirrorError),
+    Upstream(#[from] ContentError),
 }
 
 /// A client's GET of a blob.

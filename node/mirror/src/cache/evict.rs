@@ -24,7 +24,7 @@ use runtime::Age as _;
 use runtime::Job;
 
 use super::Cache;
-use crate::{Local, Result};
+use registry::content::{Local, Result};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The pause after a scan is at least this many times the scan's duration, so that a large cache is scanned less often.

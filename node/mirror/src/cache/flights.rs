@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use runtime::Shutdown;
 use tokio::sync::watch;
 
-use crate::{MirrorError, Result};
+use registry::content::{ContentError, Result};
 
 /// The maximum number of fetches of one kind, both running and queued.
 const FLIGHTS_MAX: usize = 4096;
@@ -23,8 +23,8 @@ impl<K, S> Default for Flights<K, S> {
     }
 }
 
-pub(super) fn stopping<E>(_: E) -> MirrorError {
-    MirrorError::unavailable("the node is shutting down")
+pub(super) fn stopping<E>(_: E) -> ContentError {
+    ContentError::unavailable("the node is shutting down")
 }
 
 impl<K, S> Flights<K, S>
@@ -48,7 +48,7 @@ where
         if let Some(stage) = flights.get(&key) {
             return Ok((stage.clone(), stage.borrow().clone()));
         } else if flights.len() >= FLIGHTS_MAX {
-            return Err(MirrorError::unavailable(
+            return Err(ContentError::unavailable(
                 "too many fetches from upstreams are in progress; retry later",
             ));
         }
@@ -100,7 +100,7 @@ mod tests {
         let share = || {
             flights.share(&work, 1, async {
                 sleep(Duration::from_secs(30)).await;
-                Err(MirrorError::unavailable("down"))
+                Err(ContentError::unavailable("down"))
             })
         };
         assert!(timeout(Duration::from_secs(10), share()).await.is_err());

@@ -15,7 +15,7 @@ use super::manifests::{Key, key};
 use super::names::is_imported_tag;
 use super::tags::CHECK_TIMEOUT;
 use super::{Cache, Place, Target};
-use crate::{MirrorError, Result};
+use registry::content::{ContentError, Result};
 
 /// How long an upstream's list serves a client's further pages.
 const PAGING_TIME: Duration = Duration::from_secs(120);
@@ -87,7 +87,7 @@ impl Cache {
             None => self.tags(target).await?,
         };
         let down = || {
-            MirrorError::unavailable(
+            ContentError::unavailable(
                 "the upstream is unavailable, so the tag list cannot be continued",
             )
         };
@@ -110,7 +110,7 @@ impl Cache {
                 None => Ok(None),
             };
             let listed = match listed {
-                Err(error @ (MirrorError::NotFound(_) | MirrorError::Denied(_))) => {
+                Err(error @ (ContentError::NotFound(_) | ContentError::Denied(_))) => {
                     refusal = Some(error);
                     Some(Listed::default())
                 }
@@ -163,7 +163,7 @@ impl Cache {
         let listed =
             tokio::time::timeout(limit, remote.referrer_descriptors(&target.remote, subject)).await;
         let listed =
-            listed.unwrap_or_else(|_| Err(MirrorError::unavailable("the upstream timed out")));
+            listed.unwrap_or_else(|_| Err(ContentError::unavailable("the upstream timed out")));
         match self.observe(&target.upstream, listed) {
             Err(error) if error.is_retryable() => Ok(None),
             outcome => outcome.map(Some),

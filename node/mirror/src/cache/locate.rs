@@ -13,7 +13,7 @@ use proto::resource::{SetMember, SetOrigin};
 use super::names::{Imports, Place, Wanted, original, places, through};
 use super::upstreams::Table;
 use super::{Cache, Target};
-use crate::Result;
+use registry::content::Result;
 
 /// The location of an image in this cluster.
 pub enum Location {

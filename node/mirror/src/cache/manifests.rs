@@ -21,9 +21,9 @@ use super::flights::Shared;
 use super::owners::unless_silent;
 use super::tags::{CHECK_TIMEOUT, Checked, FailedFetch};
 use super::{Cache, LOOKUPS, Target};
-use crate::error::optional;
-use crate::store::{Destination as _, Document, Source as _};
-use crate::{MirrorError, Result};
+use registry::content::optional;
+use registry::content::{ContentError, Result};
+use registry::content::{Destination as _, Document, Source as _};
 
 pub(super) const REMEMBERED: usize = 16_384;
 /// The memory limit for manifests that were fetched but are not stored yet. The queue of manifests that wait for their
@@ -125,7 +125,7 @@ impl Cache {
                 .registry
                 .manifest(caller, &target.local, &Reference::Digest(digest))
                 .await;
-            if let Some(stored) = optional(stored.map_err(MirrorError::from))? {
+            if let Some(stored) = optional(stored.map_err(ContentError::from))? {
                 LOOKUPS.add([&target.upstream.name, "hit"], 1);
                 self.note_use(target, &digest);
                 return Ok((stored, freshness));
@@ -201,8 +201,8 @@ impl Cache {
         mut reply: FetchedManifest,
     ) -> Result<(Document, Checked)> {
         let slot = reference.tag().map(|tag| key(target, tag));
-        if let Some(error) = reply.failure.take().map(MirrorError::from) {
-            if let (Some(slot), MirrorError::NotFound(_)) = (slot, &error) {
+        if let Some(error) = reply.failure.take().map(ContentError::from) {
+            if let (Some(slot), ContentError::NotFound(_)) = (slot, &error) {
                 self.note_absent(slot)?;
             }
             return Err(error);
@@ -308,7 +308,7 @@ impl Cache {
                     .insert(key(&target, &digest), document.clone()),
                 // A missing manifest does not count as a failed fetch, because an index may list a platform that the
                 // upstream never had.
-                Err(MirrorError::NotFound(_)) => {}
+                Err(ContentError::NotFound(_)) => {}
                 Err(_) => cache.note_failed_fetch(&target, digest, None),
             }
             cache.observe(&target.upstream, outcome)
@@ -445,7 +445,7 @@ impl Cache {
         let put = resource::put::<Cached>(&format!("{}@{digest}", target.local), used, expected)?;
         match self.writer(&target.upstream.name).propose(put).await? {
             Ok(_) | Err(Rejection::StaleResource { .. }) => Ok(()),
-            Err(rejection) => Err(MirrorError::unavailable(rejection)),
+            Err(rejection) => Err(ContentError::unavailable(rejection)),
         }
     }
 }

@@ -49,12 +49,13 @@ pub use names::{Place, Wanted};
 pub use own::OwnNames;
 pub use proto::mirror::TagFreshness;
 pub use reach::Reach;
+pub use sets::change_members;
 pub use stored::Stored;
 pub use upstreams::{Target, Upstreams, secret_name};
 
 use self::upstreams::Table;
-use crate::local::Local;
 use crate::remote::Connector;
+use registry::content::Local;
 
 static LOOKUPS: LazyLock<Counter<2>> = LazyLock::new(|| {
     Counter::new(

@@ -10,7 +10,7 @@ use registry::{Caller, Freshness};
 
 use super::upstreams::{Table, is_imported, is_pushed};
 use super::{Cache, Target};
-use crate::Result;
+use registry::content::Result;
 
 type Read<T> = std::result::Result<T, ViewError>;
 

@@ -7,7 +7,8 @@ use oci::canonical_host;
 use proto::resource::{RemoteEndpoint, RemoteSecret};
 
 use super::Cache;
-use crate::Result;
+use crate::headers::own_fingerprint;
+use registry::content::Result;
 
 /// The URL and host names under which clients reach this cluster.
 #[derive(Clone, Debug, Default)]
@@ -50,7 +51,7 @@ impl Cache {
     pub async fn reaches_itself(&self, endpoint: &RemoteEndpoint, secret: &RemoteSecret) -> bool {
         let (Ok(remote), Ok(fingerprint)) = (
             self.connector.connect(endpoint, secret),
-            self.local.fingerprint(),
+            own_fingerprint(&self.local),
         ) else {
             return false;
         };
@@ -60,6 +61,6 @@ impl Cache {
     /// Returns true if `fingerprint` identifies this cluster. The fingerprint comes from a request's
     /// [`crate::headers::CACHE`] header.
     pub fn is_own_fingerprint(&self, fingerprint: &str) -> bool {
-        self.local.fingerprint().is_ok_and(|own| own == fingerprint)
+        own_fingerprint(&self.local).is_ok_and(|own| own == fingerprint)
     }
 }

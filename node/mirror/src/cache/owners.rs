@@ -9,7 +9,7 @@ use oci::{Algorithm, Digest};
 use runtime::Age as _;
 
 use super::{Cache, Peers, Target};
-use crate::Result;
+use registry::content::Result;
 
 /// How long this node waits for a response to a forwarded cache miss before it checks that the other node is still
 /// reachable.

@@ -11,8 +11,9 @@ use oci::Digest;
 use quick_cache::sync::Cache as Lru;
 
 use super::{Cache, Target};
-use crate::Result;
-use crate::store::{ByteStream, part};
+use crate::streams::part;
+use registry::content::ByteStream;
+use registry::content::Result;
 
 /// A range that starts within this many bytes of the download waits for it.
 pub(super) const NEAR_BYTES: u64 = 4 << 20;
@@ -42,8 +43,9 @@ impl Cache {
         wanted: Range<u64>,
         arriving: ByteStream,
     ) -> Result<ByteStream> {
-        let known = (self.ranges.0)
-            .get_or_insert_with(digest, || Ok::<_, crate::MirrorError>(Arc::default()))?;
+        let known = (self.ranges.0).get_or_insert_with(digest, || {
+            Ok::<_, registry::content::ContentError>(Arc::default())
+        })?;
         let is_far = wanted.start > known.load(Ordering::Relaxed) + NEAR_BYTES;
         let is_small = wanted.end - wanted.start <= SMALL_BYTES;
         let reached = (!is_small).then_some(known);

@@ -9,7 +9,7 @@ use proto::resource::SetMember;
 use super::Cache;
 use super::names::{Wanted, is_imported_tag, original, places};
 use super::upstreams::Table;
-use crate::Result;
+use registry::content::Result;
 
 /// The result of checking whether a fully stored image can be pulled by the name listed in its image set.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -25,7 +25,7 @@ use runtime::Job;
 use tokio::sync::watch;
 
 use super::{Cache, Location, Reach};
-use crate::{Local, MirrorError, Result};
+use registry::content::{ContentError, Local, Result};
 
 /// The minimum pause between runs of an image set's jobs. After the pause, the jobs sleep until the state changes or a
 /// retry is due.
@@ -125,7 +125,8 @@ fn placed(
         .optional_images
         .binary_search_by(|one| one.as_str().cmp(image))
         .is_ok();
-    let image = ImageName::parse(image).map_err(|error| MirrorError::Invalid(error.to_string()))?;
+    let image =
+        ImageName::parse(image).map_err(|error| ContentError::Invalid(error.to_string()))?;
     let ((location, original), by_owner) = (
         cache.locate_line(view, &image, before)?,
         !set.team.is_empty(),
@@ -154,14 +155,8 @@ fn placed(
         ..before.cloned().unwrap_or_default()
     };
     if let Some(repository) = repository {
-        (member.repository, member.tag) = (
-            repository,
-            image
-                .reference
-                .tag()
-                .map(ToString::to_string)
-                .unwrap_or_default(),
-        );
+        let tag = image.reference.tag().map(ToString::to_string);
+        (member.repository, member.tag) = (repository, tag.unwrap_or_default());
     }
     match location {
         Location::Unknown(host) if image.host.is_none() => {
@@ -407,7 +402,7 @@ impl Worker {
         images: &[String],
         update: impl Fn(&dyn MetadataView, &str, Option<&SetMember>) -> Result<Option<SetMember>>,
     ) -> Result<()> {
-        self.local.change_members(&self.name, images, update).await
+        change_members(&self.local, &self.name, images, update).await
     }
 
     /// Recounts the set's images and saves the result. Returns how long the count took.
@@ -452,38 +447,36 @@ impl Worker {
     }
 }
 
-impl Local {
-    /// Updates or deletes members of an image set, in Raft entries of limited size. If a member is modified
-    /// concurrently, its batch is retried and `update` is called again.
-    pub async fn change_members(
-        &self,
-        set: &str,
-        images: &[String],
-        update: impl Fn(&dyn MetadataView, &str, Option<&SetMember>) -> Result<Option<SetMember>>,
-    ) -> Result<()> {
-        for images in images.chunks(MEMBERS_PER_ENTRY) {
-            loop {
-                let mut change = ChangeResources::default();
-                self.look(|view| {
-                    images.iter().try_for_each(|image| {
-                        let update = |before: Option<&SetMember>| {
-                            update(view, image, before).map_err(|error| ViewError(error.into()))
-                        };
-                        imageset::change_member(view, (set, image), update, &mut change)
-                    })
-                })?;
-                tokio::task::yield_now().await;
-                if change == ChangeResources::default()
-                    || self
-                        .propose(Command::ChangeResources(change))
-                        .await?
-                        .is_ok()
-                {
-                    break;
-                }
-                self.barrier().await?;
+/// Updates or deletes members of an image set, in Raft entries of limited size. If a member is modified
+/// concurrently, its batch is retried and `update` is called again.
+pub async fn change_members(
+    local: &Local,
+    set: &str,
+    images: &[String],
+    update: impl Fn(&dyn MetadataView, &str, Option<&SetMember>) -> Result<Option<SetMember>>,
+) -> Result<()> {
+    for images in images.chunks(MEMBERS_PER_ENTRY) {
+        loop {
+            let mut change = ChangeResources::default();
+            local.look(|view| {
+                images.iter().try_for_each(|image| {
+                    let update = |before: Option<&SetMember>| {
+                        update(view, image, before).map_err(|error| ViewError(error.into()))
+                    };
+                    imageset::change_member(view, (set, image), update, &mut change)
+                })
+            })?;
+            tokio::task::yield_now().await;
+            if change == ChangeResources::default()
+                || local
+                    .propose(Command::ChangeResources(change))
+                    .await?
+                    .is_ok()
+            {
+                break;
             }
+            local.barrier().await?;
         }
-        Ok(())
     }
+    Ok(())
 }

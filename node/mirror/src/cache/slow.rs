@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::manifests::{RETRY_INTERVAL, Reason, key};
 use super::tags::{CHECK_TIMEOUT, Checked, ttl};
 use super::{Cache, Target};
-use crate::{MirrorError, Result};
+use registry::content::{ContentError, Result};
 
 impl Cache {
     /// Like [`Cache::ask_upstream`], but fails after [`CHECK_TIMEOUT`]. The check then continues in the background. If
@@ -31,7 +31,7 @@ impl Cache {
         });
         match timeout(CHECK_TIMEOUT, receiver).await {
             Ok(Ok(outcome)) => outcome,
-            _ => Err(MirrorError::unavailable("timed out")),
+            _ => Err(ContentError::unavailable("timed out")),
         }
     }
 

@@ -10,8 +10,8 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use oci::{Digest, Hasher};
 use tokio::sync::watch;
 
-use crate::store::ByteStream;
-use crate::{MirrorError, Result};
+use registry::content::ByteStream;
+use registry::content::{ContentError, Result};
 
 /// The number of trailing bytes withheld from readers until the digest is verified, so that no client receives a
 /// complete but corrupt blob.
@@ -42,9 +42,9 @@ async fn blocking<T: Send + 'static>(
 ) -> Result<T> {
     let done = runtime::blocking(work)
         .await
-        .map_err(MirrorError::unavailable)?;
+        .map_err(ContentError::unavailable)?;
     done.map_err(|error| {
-        MirrorError::Unavailable(format!("failed to buffer a download on disk: {error}"))
+        ContentError::Unavailable(format!("failed to buffer a download on disk: {error}"))
     })
 }
 
@@ -93,7 +93,7 @@ impl Spool {
                 });
                 let progress = ready
                     .await
-                    .map_err(|_| MirrorError::unavailable("the download was cancelled"))?;
+                    .map_err(|_| ContentError::unavailable("the download was cancelled"))?;
                 progress.outcome.clone().transpose()?;
                 let left = progress.readable_bytes.saturating_sub(offset);
                 (left > 0 || progress.outcome.is_some()).then_some(left)
@@ -143,7 +143,7 @@ async fn fill(
 
 fn verify(hasher: Hasher, digest: &Digest) -> Result<()> {
     if hasher.finish() != *digest {
-        return Err(MirrorError::Invalid(format!(
+        return Err(ContentError::Invalid(format!(
             "the upstream's blob {digest} does not match its digest"
         )));
     }

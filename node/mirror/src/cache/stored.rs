@@ -7,7 +7,7 @@ use oci::{Digest, Reference, RepositoryName, Tag};
 
 use super::tags::is_withdrawn;
 use super::{Cache, Target};
-use crate::Result;
+use registry::content::Result;
 
 /// The result of looking up a tag or digest in the cache, without contacting the upstream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -19,9 +19,9 @@ use quick_cache::sync::Cache as Lru;
 use super::flights::Shared;
 use super::manifests::{Key, REMEMBERED, RETRY_INTERVAL, key};
 use super::{Cache, LOOKUPS, Target};
-use crate::error::optional;
-use crate::store::{Document, Source as _};
-use crate::{MirrorError, Result};
+use registry::content::optional;
+use registry::content::{ContentError, Result};
+use registry::content::{Document, Source as _};
 
 /// How long a pull waits for the upstream to revalidate a tag before the stale cached tag is served.
 pub(super) const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -249,7 +249,7 @@ impl Cache {
             .filter(|(_, digest)| *digest == Some(checked.digest));
         later
             .map(|_| checked)
-            .ok_or_else(|| MirrorError::unavailable("the tag moved while it was being checked"))
+            .ok_or_else(|| ContentError::unavailable("the tag moved while it was being checked"))
     }
 
     /// Resolves a tag at the upstream. Also fetches the manifest into memory, unless this node already has it.
@@ -266,12 +266,12 @@ impl Cache {
         // Before a stored tag is deleted, a GET must confirm that the upstream lacks the tag. A HEAD may return 404 for
         // an image that is only blocked. A HEAD response also has no body that would show whether a registry or a proxy
         // sent it.
-        if matches!(resolved, Err(MirrorError::NotFound(_)))
+        if matches!(resolved, Err(ContentError::NotFound(_)))
             && self.stored_tag(target, &reference)?.is_some()
         {
             resolved = match remote.is_deleted(&target.remote, &reference).await {
                 Ok(true) => resolved,
-                Ok(false) => Err(MirrorError::unavailable(
+                Ok(false) => Err(ContentError::unavailable(
                     "the upstream's HEAD and GET disagree",
                 )),
                 Err(error) => Err(error),
@@ -326,20 +326,20 @@ impl Cache {
             };
             match self.blob_size(target, &listed.digest).await? {
                 // A wrong size means that the blob's URL serves other content, such as a maintenance page.
-                Some(size_bytes) if size_bytes != listed.size_bytes => Err(MirrorError::Invalid(
+                Some(size_bytes) if size_bytes != listed.size_bytes => Err(ContentError::Invalid(
                     format!("{} has the wrong size", listed.digest),
                 )),
                 _ => Ok(()),
             }
         };
         match retry.await {
-            Ok(()) | Err(MirrorError::Denied(_)) => {
+            Ok(()) | Err(ContentError::Denied(_)) => {
                 self.tags.failed.remove(&target.local);
                 Ok(())
             }
             Err(error) if error.is_retryable() => Err(error),
             // The tag itself exists, so a missing manifest or blob must not be reported as a missing tag.
-            Err(error) => Err(MirrorError::unavailable(error)),
+            Err(error) => Err(ContentError::unavailable(error)),
         }
     }
 
@@ -380,22 +380,22 @@ impl Cache {
         };
         let fallback = self.fallback(target, tag)?.or(stored);
         let keeper = self.local.registry.keeper(&target.local, &reference)?;
-        if let MirrorError::NotFound(_) | MirrorError::Denied(_) = error {
+        if let ContentError::NotFound(_) | ContentError::Denied(_) = error {
             // The upstream served this tag before, so a refusal probably means that the credentials have expired.
-            if matches!(error, MirrorError::Denied(_)) && stored.or(last).is_some() {
+            if matches!(error, ContentError::Denied(_)) && stored.or(last).is_some() {
                 self.warn(&target.upstream, &error);
             }
             // If the tag belongs to an image set, keep serving it even though the upstream no longer does.
             if let Some((digest, _)) = fallback.zip(keeper) {
                 return Ok(current(target, digest));
-            } else if matches!(error, MirrorError::NotFound(_)) {
+            } else if matches!(error, ContentError::NotFound(_)) {
                 self.note_absent(key(target, tag))?;
                 self.withdraw(target, tag, stored);
             }
             return Err(error);
         } else if is_absent && keeper.is_none() {
             let name = format!("{}:{tag}", target.original());
-            return Err(MirrorError::NotFound(name));
+            return Err(ContentError::NotFound(name));
         }
         let Some(digest) = fallback.or(last) else {
             return Err(error);

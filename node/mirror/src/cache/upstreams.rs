@@ -17,8 +17,9 @@ use proto::resource::{RemoteSecret, Upstream};
 use runtime::Job;
 
 use super::{Cache, Configured};
+use crate::headers::own_fingerprint;
 use crate::remote::{Remote, split_path};
-use crate::{MirrorError, Result};
+use registry::content::{ContentError, Result};
 
 /// The resource kind of upstream registries. An upstream's name is the prefix of its cached repositories.
 pub struct Upstreams;
@@ -359,7 +360,7 @@ impl Cache {
     /// Returns an error if the repository is a cache of an upstream, since clients cannot push to a cache.
     pub fn require_pushable(&self, name: &RepositoryName) -> Result<()> {
         match self.cached_target(name)? {
-            Some(target) => Err(MirrorError::Denied(format!(
+            Some(target) => Err(ContentError::Denied(format!(
                 "{name} is a cache of the upstream {}, and takes no pushes",
                 target.upstream.name
             ))),
@@ -385,8 +386,8 @@ impl Cache {
     /// Docker Hub also responds that way for unknown repositories.
     pub(super) fn observe<T>(&self, entry: &Entry, outcome: Result<T>) -> Result<T> {
         match &outcome {
-            Ok(_) | Err(MirrorError::NotFound(_)) => *entry.outage.lock() = None,
-            Err(MirrorError::Denied(_)) => {}
+            Ok(_) | Err(ContentError::NotFound(_)) => *entry.outage.lock() = None,
+            Err(ContentError::Denied(_)) => {}
             Err(error) => self.warn(entry, error),
         }
         outcome
@@ -399,7 +400,7 @@ impl Cache {
 
     /// Reports a failing upstream in `clusterctl health`. This is only a warning, because the cause is usually outside
     /// this cluster.
-    pub(super) fn warn(&self, entry: &Entry, error: &MirrorError) {
+    pub(super) fn warn(&self, entry: &Entry, error: &ContentError) {
         const ACTION: &str = "fetch from an upstream";
         let mut outage = entry.outage.lock();
         let job = || {
@@ -429,7 +430,7 @@ impl Cache {
                 .connect_stored(&endpoint, &secret_name(&entry.name))?,
             None => self.connector.connect(&endpoint, &entry.secret)?,
         };
-        let remote = remote.for_cache(&self.local.fingerprint()?, entry.namespace_to_send());
+        let remote = remote.for_cache(&own_fingerprint(&self.local)?, entry.namespace_to_send());
         Ok(entry.remote.get_or_init(|| Arc::new(remote)).clone())
     }
 }

@@ -12,8 +12,8 @@ use runtime::DryRun;
 use super::manifests::Reason;
 use super::names::{Wanted, places};
 use super::{Blob, Cache, Target};
-use crate::store::{ByteStream, Document, Source};
-use crate::{MirrorError, Result, optional};
+use registry::content::{ByteStream, Document, Source};
+use registry::content::{ContentError, Result, optional};
 
 const TIMEOUT: Duration = Duration::from_secs(15);
 const MANIFESTS_MAX: usize = 5000;
@@ -30,7 +30,7 @@ pub struct View<'a> {
 
 fn check_size(name: &RepositoryName, walk: &Walk) -> Result<()> {
     if walk.size() > MANIFESTS_MAX {
-        return Err(MirrorError::Invalid(format!(
+        return Err(ContentError::Invalid(format!(
             "{name} has more than {MANIFESTS_MAX} manifests in one image"
         )));
     }
@@ -105,7 +105,7 @@ impl Cache {
         let document = self.view(target).manifest(name, reference).await?;
         self.store_if_new(target, reference, &document).await?;
         if self.local.resolve(&target.local, reference).await? != document.digest {
-            return Err(MirrorError::unavailable(format!(
+            return Err(ContentError::unavailable(format!(
                 "the cached tag {name}:{reference} changed while it was being refreshed; try again"
             )));
         }
@@ -142,7 +142,7 @@ impl Cache {
             if let Some(document) = &document {
                 self.store_if_new(target, &reference, document).await?;
             }
-            Ok::<_, MirrorError>(document.is_some())
+            Ok::<_, ContentError>(document.is_some())
         };
         while let Some(step) = walk.step() {
             check_size(name, &walk)?;
@@ -192,7 +192,7 @@ impl Cache {
 /// Turns a "denied" error into `None`, because some registries respond that way for content that does not exist.
 fn unless_refused<T>(outcome: Result<T>) -> Result<Option<T>> {
     match outcome {
-        Err(MirrorError::Denied(_)) => Ok(None),
+        Err(ContentError::Denied(_)) => Ok(None),
         outcome => outcome.map(Some),
     }
 }

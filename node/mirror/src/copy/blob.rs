@@ -7,8 +7,8 @@ use oci::Descriptor;
 
 use super::{Copier, Pair, lacking};
 use crate::remote::Throttle;
-use crate::store::{paced, skipping};
-use crate::{MirrorError, Result};
+use crate::streams::{paced, skipping};
+use registry::content::{ContentError, Result};
 
 /// The maximum number of times that an upload is resumed without making progress. After that, the copy fails, and the
 /// sync rule's next retry resumes the upload.
@@ -28,7 +28,7 @@ impl Copier<'_> {
             let before = reached;
             match self.send_blob(pair, blob, is_required, &mut reached).await {
                 Ok(()) => return Ok(()),
-                Err(MirrorError::Unavailable(_))
+                Err(ContentError::Unavailable(_))
                     if self.destination.has_upload(&pair.to, &blob.digest)
                         && resumes < RESUMES_MAX =>
                 {
@@ -65,7 +65,7 @@ impl Copier<'_> {
             return Ok(());
         }
         let bytes = match self.source_of(pair).blob(&pair.from, &blob.digest).await {
-            Err(MirrorError::NotFound(_)) if !is_required => return Ok(()),
+            Err(ContentError::NotFound(_)) if !is_required => return Ok(()),
             Ok(_) if self.only_compares => {
                 return Err(lacking(format_args!("the blob {}", blob.digest)));
             }

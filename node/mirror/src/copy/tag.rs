@@ -3,8 +3,8 @@
 use oci::{Digest, Manifest, MediaType, Reference, Tag};
 
 use super::{Copied, Copier, Pair, lacking};
-use crate::error::optional;
-use crate::{MirrorError, Result};
+use registry::content::optional;
+use registry::content::{ContentError, Result};
 
 impl Copier<'_> {
     /// Copies a tag and its image. The tag is written last, so that a client never sees the image without its
@@ -14,7 +14,7 @@ impl Copier<'_> {
         let digest = match source.resolve(&pair.from, &reference).await {
             // If the source is an Argosy registry and a rule refuses the image, HEAD returns 404 to an account that may
             // push. Retry with GET, whose error gives the real reason.
-            Err(MirrorError::NotFound(_)) => source.manifest(&pair.from, &reference).await?.digest,
+            Err(ContentError::NotFound(_)) => source.manifest(&pair.from, &reference).await?.digest,
             resolved => resolved?,
         };
         if let Some(referrers) = self.fallback_list(pair, tag, digest).await? {
@@ -149,7 +149,7 @@ impl Copier<'_> {
         {
             return Ok(false);
         }
-        covers(&old, &new).then_some(true).ok_or_else(|| MirrorError::Invalid(format!(
+        covers(&old, &new).then_some(true).ok_or_else(|| ContentError::Invalid(format!(
         "each side has signatures in {tag} that the other lacks; delete that tag at the destination, and sign again after the next run"
     )))
     }
@@ -163,7 +163,7 @@ impl Copier<'_> {
     ) -> Result<Copied> {
         match current {
             Some(current) if current == digest => Ok(Copied::Unchanged),
-            Some(current) if self.only_compares => Err(MirrorError::Invalid(format!(
+            Some(current) if self.only_compares => Err(ContentError::Invalid(format!(
                 "the tag {tag} is {digest} at the source and {current} at the destination"
             ))),
             None if self.only_compares => Err(lacking(format_args!("the tag {tag}"))),

@@ -6,8 +6,10 @@ use oci::{Reference, RepositoryName};
 use reqwest::header::HeaderValue;
 use reqwest::{Method, Response};
 
+use super::error::request_failed;
 use super::{Remote, http};
-use crate::{Result, headers};
+use crate::headers;
+use registry::content::Result;
 
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -72,7 +74,10 @@ impl Remote {
                 head.await?
             }
             None => {
-                let ping = remote.small(Method::GET, remote.url("")).build()?;
+                let ping = remote
+                    .small(Method::GET, remote.url(""))
+                    .build()
+                    .map_err(request_failed)?;
                 remote.execute(ping).await?
             }
         };

@@ -13,9 +13,10 @@ use reqwest::{Client, Response, Url};
 use runtime::Holdoff;
 use serde::Deserialize;
 
+use super::error::request_failed;
 use super::helper::{self, Credentials};
 use super::http;
-use crate::{MirrorError, Result};
+use registry::content::{ContentError, Result};
 
 const CHALLENGE_MAX_BYTES: usize = 16 << 10;
 const SCOPES_MAX: usize = 8;
@@ -204,19 +205,19 @@ impl Authenticator {
             if matches!(challenge, Challenge::Bearer { .. })
                 && matches!(
                     issued,
-                    Err(MirrorError::Unavailable(_) | MirrorError::Invalid(_))
+                    Err(ContentError::Unavailable(_) | ContentError::Invalid(_))
                 )
             {
                 self.is_doubtful.store(true, Ordering::Release);
             }
             let (text, seconds) = issued?;
             let mut value = HeaderValue::from_str(&text)
-                .map_err(|_| MirrorError::Invalid("the token is malformed".to_owned()))?;
+                .map_err(|_| ContentError::Invalid("the token is malformed".to_owned()))?;
             value.set_sensitive(true);
             let lifetime = Duration::from_secs(seconds.min(3600)) * 3 / 4;
             Ok((value, runtime::now() + lifetime))
         };
-        let shared = async { Ok::<_, MirrorError>(issue.await) };
+        let shared = async { Ok::<_, ContentError>(issue.await) };
         Ok(Some(
             self.tokens.get_or_insert_async(scopes, shared).await??.0,
         ))
@@ -276,11 +277,11 @@ impl Authenticator {
                 .get(url)
                 .basic_auth(login.username, Some(login.secret)),
         };
-        let response =
-            http::execute(client, request.timeout(super::SMALL_TIMEOUT).build()?).await?;
+        let request = request.timeout(super::SMALL_TIMEOUT).build();
+        let response = http::execute(client, request.map_err(request_failed)?).await?;
         let response = match http::success(response, "a token").await {
             // A 404 from the token endpoint must not be mistaken for a missing image.
-            Err(error @ MirrorError::NotFound(_)) => return Err(MirrorError::unavailable(error)),
+            Err(error @ ContentError::NotFound(_)) => return Err(ContentError::unavailable(error)),
             outcome => outcome?,
         };
         let issued =
@@ -295,7 +296,7 @@ impl Authenticator {
             ))
         });
         let (token, seconds) = token.ok_or_else(|| {
-            MirrorError::Unavailable(format!("{} sent no token", realm.authority()))
+            ContentError::Unavailable(format!("{} sent no token", realm.authority()))
         })?;
         Ok((
             format!("Bearer {token}"),

@@ -13,9 +13,10 @@ use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout};
 
+use super::error::request_failed;
 use super::{IDLE_TIMEOUT, Remote, http, pull_scope, timed_out};
-use crate::store::ByteStream;
-use crate::{MirrorError, Result};
+use registry::content::ByteStream;
+use registry::content::{ContentError, Result};
 
 /// The number of consecutive resume attempts without any data after which a download counts as stalled. Only background
 /// downloads keep retrying after that.
@@ -71,7 +72,7 @@ impl Download {
             .await?;
         match offset(&response)? {
             offset if offset <= self.wanted.start => Ok((response, offset)),
-            _ => Err(MirrorError::Invalid(format!(
+            _ => Err(ContentError::Invalid(format!(
                 "the remote registry sent a different byte range of {} than was requested",
                 self.digest
             ))),
@@ -86,13 +87,14 @@ impl Download {
             };
             let Some(chunk) = timeout(IDLE_TIMEOUT, response.chunk())
                 .await
-                .map_err(timed_out)??
+                .map_err(timed_out)?
+                .map_err(request_failed)?
             else {
                 break;
             };
             self.remote.link.note_heard();
             self.response = Some((response, offset + chunk.len() as u64));
-            let part = crate::store::part(&chunk, offset, &self.wanted);
+            let part = crate::streams::part(&chunk, offset, &self.wanted);
             if !part.is_empty() {
                 self.wanted.start += part.len() as u64;
                 return Ok(Some(part));
@@ -115,8 +117,8 @@ impl Download {
             let read = self.read().await;
             let is_stalled = self.resumes >= RESUMES_MAX;
             match &read {
-                Err(MirrorError::Unavailable(_)) if !is_stalled => {}
-                Err(MirrorError::Unavailable(error)) => {
+                Err(ContentError::Unavailable(_)) if !is_stalled => {}
+                Err(ContentError::Unavailable(error)) => {
                     if !self.is_worth_waiting().await {
                         return read;
                     }
@@ -185,7 +187,7 @@ impl Remote {
         match ask(Method::HEAD).await {
             // Fall back to GET, because ECR Public refuses all HEAD requests, and so do URLs that were presigned for
             // GET.
-            Err(MirrorError::Denied(_) | MirrorError::Invalid(_)) => ask(Method::GET).await,
+            Err(ContentError::Denied(_) | ContentError::Invalid(_)) => ask(Method::GET).await,
             outcome => outcome,
         }
         .map(|response| length(&response))

@@ -13,9 +13,10 @@ use trust::web::CertificateDer;
 
 use super::Remote;
 use super::auth::Login;
+use super::error::request_failed;
 use super::helper::Credentials;
 use super::resolve::Resolver;
-use crate::{MirrorError, Result};
+use registry::content::{ContentError, Result};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -50,7 +51,7 @@ impl Connector {
         match self.stored(secret_name) {
             None if endpoint.username.is_empty() => self.check(endpoint, &RemoteSecret::default()),
             Some(secret) if secret.url == endpoint.url => self.check(endpoint, &secret),
-            _ => Err(MirrorError::Invalid(
+            _ => Err(ContentError::Invalid(
                 "no password or proxy is stored for this URL; run `upstream add --replace` or \
                  `sync add --replace` to set the URL together with its password and proxy"
                     .to_owned(),
@@ -63,7 +64,7 @@ impl Connector {
         let remote = self.connect(endpoint, secret)?;
         let outcome = tokio::time::timeout(PROBE_TIMEOUT, remote.probe()).await;
         outcome.unwrap_or_else(|_| {
-            Err(MirrorError::Unavailable(format!(
+            Err(ContentError::Unavailable(format!(
                 "{} has not responded in {} s",
                 endpoint.url,
                 PROBE_TIMEOUT.as_secs()
@@ -101,7 +102,7 @@ impl Connector {
             None if endpoint.username.is_empty() => {
                 self.connect(endpoint, &RemoteSecret::default())
             }
-            None => Err(MirrorError::Unavailable(format!(
+            None => Err(ContentError::Unavailable(format!(
                 "the password of {secret_name} cannot be read; add it again with --replace"
             ))),
         }
@@ -123,7 +124,7 @@ impl Connector {
             }),
             (name, _) => {
                 Login::Helper(self.credential_helpers.get(name).cloned().ok_or_else(|| {
-                    MirrorError::Invalid(format!(
+                    ContentError::Invalid(format!(
                         "this node's setting mirror.credential_helpers has no helper {name:?}"
                     ))
                 })?)
@@ -140,12 +141,15 @@ impl Connector {
                 .ok()
                 .filter(|url| matches!(url.scheme(), "http" | "https"));
             client =
-                client.no_proxy().proxy(Proxy::all(proxy.ok_or_else(|| {
-                    Invalid("the proxy must be an http or https URL".to_owned())
-                })?)?);
+                client.no_proxy().proxy(
+                    Proxy::all(proxy.ok_or_else(|| {
+                        Invalid("the proxy must be an http or https URL".to_owned())
+                    })?)
+                    .map_err(request_failed)?,
+                );
         }
         Ok(Remote::new(
-            client.build()?,
+            client.build().map_err(request_failed)?,
             parse_url(split_path(&endpoint.url).0)?,
             login,
             self.manifest_max_bytes.clone(),

@@ -7,8 +7,9 @@ use metadata::event::Event;
 use reqwest::{Method, StatusCode};
 use serde::Deserialize;
 
+use super::error::request_failed;
 use super::{Remote, http};
-use crate::{MirrorError, Result};
+use registry::content::{ContentError, Result};
 
 const PAGE: Limits = Limits {
     bytes: 8 << 20,
@@ -100,7 +101,9 @@ impl Remote {
         if let Some(login) = self.authenticator.credentials().await? {
             request = request.basic_auth(login.username, Some(login.secret));
         }
-        let response = self.execute(request.build()?).await?;
+        let response = self
+            .execute(request.build().map_err(request_failed)?)
+            .await?;
         match response.status() {
             StatusCode::GONE | StatusCode::BAD_REQUEST => return Ok(None),
             StatusCode::NOT_FOUND => return Err(self.no_feed()),
@@ -121,8 +124,8 @@ impl Remote {
             .ok_or_else(|| self.no_feed())
     }
 
-    fn no_feed(&self) -> MirrorError {
-        MirrorError::Invalid(format!(
+    fn no_feed(&self) -> ContentError {
+        ContentError::Invalid(format!(
             "{} has no event feed at /api/v1/events; only Argosy 0.3.0 or later can be followed, so use --every for other registries",
             self.base.authority()
         ))

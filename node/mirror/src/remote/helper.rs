@@ -8,7 +8,7 @@ use serde::Deserialize;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Command;
 
-use crate::{MirrorError, Result};
+use registry::content::{ContentError, Result};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const OUTPUT_MAX_BYTES: u64 = 64 << 10;
@@ -51,7 +51,7 @@ pub(super) async fn get(program: &Path, host: &str) -> Result<Credentials> {
         Ok(Err(error)) => error.to_string(),
         Err(_) => "it timed out".to_owned(),
     };
-    Err(MirrorError::Unavailable(format!(
+    Err(ContentError::Unavailable(format!(
         "the credential helper for {host} failed: {problem}"
     )))
 }

@@ -7,8 +7,9 @@ use bytes::{Bytes, BytesMut};
 use reqwest::header::{AUTHORIZATION, AsHeaderName, LINK, LOCATION};
 use reqwest::{Client, Method, Request, Response, StatusCode, Url};
 
+use super::error::request_failed;
 use super::resolve::is_link_local;
-use crate::{MirrorError, Result};
+use registry::content::{ContentError, Result};
 
 const REDIRECTS_MAX: usize = 5;
 const ERROR_MAX_BYTES: usize = 16 << 10;
@@ -20,7 +21,7 @@ pub(super) async fn execute(client: &Client, mut request: Request) -> Result<Res
         let again = request
             .try_clone()
             .filter(|again| matches!(*again.method(), Method::GET | Method::HEAD));
-        let response = client.execute(request).await?;
+        let response = client.execute(request).await.map_err(request_failed)?;
         let location = header(&response, LOCATION).filter(|_| response.status().is_redirection());
         let (Some(again), Some(location)) = (again, location) else {
             return Ok(response);
@@ -32,7 +33,7 @@ pub(super) async fn execute(client: &Client, mut request: Request) -> Result<Res
         }
         *request.url_mut() = target;
     }
-    Err(MirrorError::Invalid(format!(
+    Err(ContentError::Invalid(format!(
         "more than {REDIRECTS_MAX} redirects"
     )))
 }
@@ -41,7 +42,7 @@ pub(super) async fn execute(client: &Client, mut request: Request) -> Result<Res
 /// link-local addresses, where cloud metadata services listen.
 pub(super) fn follow(from: &Url, location: &str) -> Result<Url> {
     let refused =
-        |why: &str| MirrorError::Invalid(format!("{} named a URL that {why}", from.authority()));
+        |why: &str| ContentError::Invalid(format!("{} named a URL that {why}", from.authority()));
     let url = from.join(location).map_err(|_| refused("is malformed"))?;
     let address = url
         .host_str()
@@ -89,10 +90,10 @@ fn next_link(links: &str) -> Option<&str> {
 /// Reads the whole response body. Fails if it exceeds `limit_bytes`, whether or not it has a `Content-Length`.
 pub(super) async fn read(mut response: Response, limit_bytes: usize) -> Result<Bytes> {
     let mut body = BytesMut::new();
-    while let Some(chunk) = response.chunk().await? {
+    while let Some(chunk) = response.chunk().await.map_err(request_failed)? {
         if body.len() + chunk.len() > limit_bytes {
             let host = response.url().authority();
-            return Err(MirrorError::Invalid(format!(
+            return Err(ContentError::Invalid(format!(
                 "a response of {host} is larger than {limit_bytes} bytes"
             )));
         }
@@ -119,14 +120,14 @@ pub(super) async fn success(response: Response, what: &str) -> Result<Response> 
         reason.unwrap_or_default()
     );
     Err(match status {
-        StatusCode::NOT_FOUND => MirrorError::NotFound(format!("{what} at {host}")),
-        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => MirrorError::Denied(message),
-        StatusCode::TOO_MANY_REQUESTS => MirrorError::RateLimited(wait),
-        StatusCode::NOT_IMPLEMENTED => MirrorError::Invalid(message),
+        StatusCode::NOT_FOUND => ContentError::NotFound(format!("{what} at {host}")),
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => ContentError::Denied(message),
+        StatusCode::TOO_MANY_REQUESTS => ContentError::RateLimited(wait),
+        StatusCode::NOT_IMPLEMENTED => ContentError::Invalid(message),
         status if status.is_server_error() || status == StatusCode::REQUEST_TIMEOUT => {
-            MirrorError::Unavailable(message)
+            ContentError::Unavailable(message)
         }
-        _ => MirrorError::Invalid(message),
+        _ => ContentError::Invalid(message),
     })
 }
 

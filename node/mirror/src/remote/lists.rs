@@ -7,9 +7,9 @@ use reqwest::{Method, Url};
 use serde::Deserialize;
 
 use super::{Remote, http, pull_scope};
-use crate::error::optional;
-use crate::store::Source as _;
-use crate::{MirrorError, Result};
+use registry::content::Source as _;
+use registry::content::optional;
+use registry::content::{ContentError, Result};
 
 const PAGE_MAX_BYTES: usize = 16 << 20;
 const PAGES_MAX: usize = 10_000;
@@ -49,7 +49,7 @@ impl Remote {
         let mut seen = std::collections::HashSet::new();
         for number in 0..PAGES_MAX {
             if !seen.insert(Digest::of(oci::Algorithm::Sha256, url.as_str().as_bytes())) {
-                return Err(MirrorError::Invalid(format!(
+                return Err(ContentError::Invalid(format!(
                     "the pages of {what} form a loop"
                 )));
             }
@@ -65,8 +65,8 @@ impl Remote {
             };
             let response = response.map_err(|error| match error {
                 // A 404 on a later page must not be taken to mean that the whole list does not exist.
-                MirrorError::NotFound(what) if number > 0 => {
-                    MirrorError::Invalid(format!("a further page of {what} does not exist"))
+                ContentError::NotFound(what) if number > 0 => {
+                    ContentError::Invalid(format!("a further page of {what} does not exist"))
                 }
                 error => error,
             })?;
@@ -81,7 +81,7 @@ impl Remote {
                 next
             };
         }
-        Err(MirrorError::Invalid(format!(
+        Err(ContentError::Invalid(format!(
             "{what} has more than {PAGES_MAX} pages"
         )))
     }
@@ -119,7 +119,7 @@ impl Remote {
     ) -> Result<()> {
         let listed = self.pages(self.url(path), scopes, what, false, |page| {
             let page: Names = NAMES_PAGE.json(&page).map_err(|error| {
-                MirrorError::Invalid(format!("{what} is malformed: {:.200}", error.to_string()))
+                ContentError::Invalid(format!("{what} is malformed: {:.200}", error.to_string()))
             })?;
             // Truncate overlong names to bound memory use, but keep one extra character so that they still fail
             // validation.
@@ -130,14 +130,14 @@ impl Remote {
                     .map(|name| format!("{name:.0$}", RepositoryName::MAX_BYTES + 1)),
             );
             if names.len() > NAMES_MAX {
-                return Err(MirrorError::Invalid(format!(
+                return Err(ContentError::Invalid(format!(
                     "{what} has more than {NAMES_MAX} entries"
                 )));
             }
             Ok(())
         });
         match listed.await {
-            Err(error @ MirrorError::Invalid(_)) => Err(self.unless_outage(error).await),
+            Err(error @ ContentError::Invalid(_)) => Err(self.unless_outage(error).await),
             outcome => outcome,
         }
     }
@@ -165,8 +165,8 @@ impl Remote {
         let refusal = match asked {
             // Registries without the referrers API respond with 404, 400, 405 or 406. Old versions of Harbor respond
             // with 401.
-            Err(MirrorError::NotFound(_) | MirrorError::Invalid(_)) if !listed.has_api => None,
-            Err(error @ MirrorError::Denied(_)) if !listed.has_api => Some(error),
+            Err(ContentError::NotFound(_) | ContentError::Invalid(_)) if !listed.has_api => None,
+            Err(error @ ContentError::Denied(_)) if !listed.has_api => Some(error),
             outcome => return outcome.map(|()| listed.found),
         };
         let tagged = optional(
@@ -196,7 +196,7 @@ impl Referrers {
         let checked = REFERRERS_PAGE.check_json(index);
         self.has_api |= checked.is_err();
         checked.map_err(|error| {
-            MirrorError::Invalid(format!("the list of referrers is refused: {error}"))
+            ContentError::Invalid(format!("the list of referrers is refused: {error}"))
         })?;
         self.found.extend(
             Manifest::parse(Some(&MediaType::oci_index()), index)?
@@ -205,7 +205,7 @@ impl Referrers {
         );
         self.has_api = true;
         if self.found.len() > REFERRERS_MAX {
-            return Err(MirrorError::Invalid(format!(
+            return Err(ContentError::Invalid(format!(
                 "a manifest has more than {REFERRERS_MAX} referrers"
             )));
         }

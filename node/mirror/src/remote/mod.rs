@@ -4,7 +4,8 @@ mod argosy;
 mod auth;
 mod blobs;
 mod connect;
-pub(crate) mod feed;
+pub(crate) mod error;
+mod feed;
 mod helper;
 mod http;
 mod link;
@@ -33,9 +34,11 @@ pub use connect::{Connector, normalize_endpoint, normalize_upstream};
 pub(crate) use send::Throttle;
 
 use self::auth::{Authenticator, Login};
-use crate::error::optional;
-use crate::store::{ByteStream, Document, Source};
-use crate::{MirrorError, Result, headers};
+use self::error::request_failed;
+use crate::headers;
+use registry::content::optional;
+use registry::content::{ByteStream, Document, Source};
+use registry::content::{ContentError, Result};
 
 /// The timeout for all requests except blob transfers.
 const SMALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -106,8 +109,8 @@ fn freshness(response: &Response) -> TagFreshness {
     }
 }
 
-fn timed_out(_: tokio::time::error::Elapsed) -> MirrorError {
-    MirrorError::unavailable("the remote registry timed out")
+fn timed_out(_: tokio::time::error::Elapsed) -> ContentError {
+    ContentError::unavailable("the remote registry timed out")
 }
 
 impl Remote {
@@ -161,8 +164,12 @@ impl Remote {
     /// failing request.
     pub(crate) async fn is_down(&self) -> bool {
         let ping = async {
-            self.execute(self.small(Method::GET, self.url("")).build()?)
-                .await
+            self.execute(
+                self.small(Method::GET, self.url(""))
+                    .build()
+                    .map_err(request_failed)?,
+            )
+            .await
         };
         ping.await
             .map_or(true, |response| response.status().is_server_error())
@@ -174,7 +181,8 @@ impl Remote {
         let response = if has_login {
             self.send(request, "").await?
         } else {
-            self.execute(request.build()?).await?
+            self.execute(request.build().map_err(request_failed)?)
+                .await?
         };
         // Without credentials, a 401 is acceptable: Docker Hub always returns it for `/v2/` but still allows anonymous
         // pulls.
@@ -256,8 +264,8 @@ impl Remote {
         match self.answer(head, &image_name(repository, reference)).await {
             // Retry with GET. Some registries refuse all HEAD requests. Also, only a GET response has a body, which can
             // explain a refusal or show that a 404 came from a registry rather than a proxy.
-            Err(MirrorError::Denied(_) | MirrorError::Invalid(_)) => {}
-            Err(MirrorError::Unavailable(_)) if is_absent => {}
+            Err(ContentError::Denied(_) | ContentError::Invalid(_)) => {}
+            Err(ContentError::Unavailable(_)) if is_absent => {}
             Err(error) => return Err(error),
             Ok(response) => {
                 let named = http::header(&response, DIGEST_HEADER)

@@ -7,8 +7,9 @@
 use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE, WWW_AUTHENTICATE};
 use reqwest::{Method, Response, StatusCode};
 
+use super::error::request_failed;
 use super::{Remote, http};
-use crate::{MirrorError, Result};
+use registry::content::{ContentError, Result};
 
 const BODY_MAX_BYTES: usize = 16 << 10;
 const API_VERSION_HEADER: &str = "docker-distribution-api-version";
@@ -33,7 +34,10 @@ fn is_registry_error(body: &[u8]) -> bool {
 impl Remote {
     /// Returns true if `/v2/` responds as a registry does.
     async fn is_registry(&self) -> Result<bool> {
-        let ping = self.small(Method::GET, self.url("")).build()?;
+        let ping = self
+            .small(Method::GET, self.url(""))
+            .build()
+            .map_err(request_failed)?;
         let response = self.execute(ping).await?;
         let status = response.status();
         if status == StatusCode::UNAUTHORIZED && response.headers().contains_key(WWW_AUTHENTICATE) {
@@ -55,10 +59,10 @@ impl Remote {
     }
 
     /// Returns `error` if a registry is answering at this address. Otherwise returns an error that reports an outage.
-    pub(super) async fn unless_outage(&self, error: MirrorError) -> MirrorError {
+    pub(super) async fn unless_outage(&self, error: ContentError) -> ContentError {
         match self.is_registry().await {
             Ok(true) => error,
-            Ok(false) => MirrorError::Unavailable(format!(
+            Ok(false) => ContentError::Unavailable(format!(
                 "{} does not respond as a registry; it may be down for maintenance",
                 self.base.authority()
             )),
@@ -83,7 +87,7 @@ impl Remote {
         if response.status() != StatusCode::NOT_FOUND || has_registry_headers(&response) {
             return http::success(response, what).await;
         }
-        let absent = MirrorError::NotFound(format!("{what} at {}", response.url().authority()));
+        let absent = ContentError::NotFound(format!("{what} at {}", response.url().authority()));
         let body = http::read(response, BODY_MAX_BYTES).await;
         if body.is_ok_and(|body| is_registry_error(&body)) {
             return Err(absent);

@@ -7,9 +7,9 @@ use reqwest::{Method, Response, StatusCode};
 use serde_json::json;
 
 use super::{Remote, http, pull_scope};
-use crate::error::optional;
-use crate::store::{ByteStream, Destination, Document, Source as _};
-use crate::{MirrorError, Result};
+use registry::content::optional;
+use registry::content::{ByteStream, Destination, Document, Source as _};
+use registry::content::{ContentError, Result};
 
 pub(super) fn push_scope(repository: &RepositoryName) -> String {
     format!("repository:{repository}:pull,push")
@@ -21,7 +21,7 @@ async fn accepted(response: Response, what: &str) -> Result<Response> {
     http::success(response, what)
         .await
         .map_err(|error| match error {
-            MirrorError::NotFound(_) => MirrorError::Invalid(error.to_string()),
+            ContentError::NotFound(_) => ContentError::Invalid(error.to_string()),
             error => error,
         })
 }
@@ -58,7 +58,7 @@ impl Remote {
             self.url(&format!("{repository}/manifests/{reference}")),
         );
         let request = request
-            .header(crate::TAG_TIME_HEADER, unix_ms)
+            .header(registry::content::TAG_TIME_HEADER, unix_ms)
             .header(CONTENT_TYPE, document.media_type.as_str())
             .body(document.body.clone());
         accepted(
@@ -108,7 +108,7 @@ impl Remote {
         if index.as_ref().is_some_and(|index| {
             index.digest == *subject || index.media_type != MediaType::oci_index()
         }) {
-            return Err(MirrorError::Invalid(format!(
+            return Err(ContentError::Invalid(format!(
                 "the destination has no referrers API, and its tag {tag} names an image instead of a list of referrers"
             )));
         }
@@ -159,7 +159,7 @@ impl Destination for Remote {
         match self.resolve(repository, reference).await {
             // Some registries deny reads of a repository that does not exist yet. If access is really denied, the push
             // will fail later.
-            Err(MirrorError::Denied(_)) => Ok(None),
+            Err(ContentError::Denied(_)) => Ok(None),
             outcome => optional(outcome),
         }
     }
@@ -183,7 +183,7 @@ impl Destination for Remote {
         match self.probe_blob(repository, digest, &scope).await {
             // Treat "denied" as a missing blob, because some registries deny reads of a repository that does not exist
             // yet.
-            Err(MirrorError::NotFound(_) | MirrorError::Denied(_)) => {}
+            Err(ContentError::NotFound(_) | ContentError::Denied(_)) => {}
             outcome => return outcome.map(|_| true),
         }
         let Some(sibling) = sibling else {

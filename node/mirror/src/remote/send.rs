@@ -10,9 +10,10 @@ use runtime::metrics::Counter;
 use tokio::time::{Instant, timeout};
 
 use super::auth::{Authenticator, Login};
+use super::error::request_failed;
 use super::link::BREAK_MAX;
 use super::{IDLE_TIMEOUT, Remote, http, timed_out};
-use crate::{MirrorError, Result};
+use registry::content::{ContentError, Result};
 
 /// The maximum number of times that one request is resent after an authentication challenge or a redirect to another
 /// registry.
@@ -47,9 +48,9 @@ impl Throttle {
     }
 
     /// Sleeps before a retry if `error` is a rate limit with an acceptable delay. Otherwise returns the error.
-    pub(crate) async fn wait(&mut self, error: MirrorError) -> Result<()> {
+    pub(crate) async fn wait(&mut self, error: ContentError) -> Result<()> {
         let wait = match error {
-            MirrorError::RateLimited(retry_after) => self.next(retry_after),
+            ContentError::RateLimited(retry_after) => self.next(retry_after),
             _ => None,
         };
         tokio::time::sleep(wait.ok_or(error)?).await;
@@ -68,7 +69,10 @@ impl Remote {
     /// Sends an authenticated request. A background client retries after a rate limit, unless the body is a stream. It
     /// also retries GET and HEAD requests after a brief network failure.
     pub(super) async fn send(&self, request: RequestBuilder, scopes: &str) -> Result<Response> {
-        let (request, mut throttle) = (request.build()?, Throttle::default());
+        let (request, mut throttle) = (
+            request.build().map_err(request_failed)?,
+            Throttle::default(),
+        );
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
         let mut broke_at = None;
         loop {
@@ -78,7 +82,7 @@ impl Remote {
             match self.authorized(copy, scopes).await {
                 // Retry reads during a brief network failure. A retry also helps if one of the registry's nodes has
                 // just gone down, and the registry still redirects requests to it.
-                Err(MirrorError::Unavailable(_))
+                Err(ContentError::Unavailable(_))
                     if is_read
                         && self.authenticator.holdoff.cause().is_none()
                         && (broke_at.is_some() || self.is_flapping())
@@ -99,7 +103,11 @@ impl Remote {
             return Ok(());
         }
         let response = self
-            .execute(self.small(Method::GET, self.url("")).build()?)
+            .execute(
+                self.small(Method::GET, self.url(""))
+                    .build()
+                    .map_err(request_failed)?,
+            )
             .await?;
         if response.status().is_server_error() {
             return http::success(response, "/v2/").await.map(drop);
@@ -130,10 +138,10 @@ impl Remote {
     /// are still served.
     async fn authorized(&self, request: Request, scopes: &str) -> Result<Response> {
         match self.unless_held_off(request, scopes).await {
-            Err(MirrorError::Denied(cause))
+            Err(ContentError::Denied(cause))
                 if self.is_for_cache && self.authenticator.holdoff.cause().is_some() =>
             {
-                Err(MirrorError::Unavailable(cause))
+                Err(ContentError::Unavailable(cause))
             }
             outcome => outcome,
         }
@@ -146,27 +154,29 @@ impl Remote {
             paused_until.and_then(|until| until.checked_duration_since(Instant::now()))
         {
             let seconds = wait.as_secs() + 1;
-            return Err(MirrorError::RateLimited(Some(Duration::from_secs(seconds))));
+            return Err(ContentError::RateLimited(Some(Duration::from_secs(
+                seconds,
+            ))));
         }
         let holdoff = &self.authenticator.holdoff;
-        holdoff.admit().map_err(MirrorError::Denied)?;
+        holdoff.admit().map_err(ContentError::Denied)?;
         if holdoff.cause().is_some() {
             Box::pin(self.check_login()).await?;
         }
         let outcome = self.answering_challenges(request, scopes).await;
         let is_refused = match &outcome {
-            Err(MirrorError::RateLimited(Some(wait))) => {
+            Err(ContentError::RateLimited(Some(wait))) => {
                 *self.paused_until.lock() = Some(Instant::now() + *wait);
                 false
             }
-            Err(error) => matches!(error, MirrorError::Denied(_)),
+            Err(error) => matches!(error, ContentError::Denied(_)),
             Ok(response) => is_refusal(response) && response.url().origin() == self.base.origin(),
         };
         // Registries refuse a repository in the same ways as a login. Harbor even issues a token for a wrong password.
         if is_refused && self.authenticator.has_login() {
             let _turn = self.authenticator.checking.lock().await;
             if let Some(cause) = holdoff.cause() {
-                return Err(MirrorError::Denied(cause));
+                return Err(ContentError::Denied(cause));
             }
             Box::pin(self.check_login()).await?;
         }
@@ -180,16 +190,16 @@ impl Remote {
             if let Some(value) = self.authenticator.log_in(&self.client).await? {
                 ping = ping.header(AUTHORIZATION, value);
             }
-            match self.execute(ping.build()?).await? {
+            match self.execute(ping.build().map_err(request_failed)?).await? {
                 response if is_refusal(&response) => http::success(response, "/v2/").await,
                 response => Ok(response),
             }
         };
         match attempt.await {
-            Err(MirrorError::Denied(answer)) => {
+            Err(ContentError::Denied(answer)) => {
                 let cause = format!("the registry refuses this cluster's login: {answer}");
                 self.authenticator.holdoff.refused(&cause);
-                return Err(MirrorError::Denied(cause));
+                return Err(ContentError::Denied(cause));
             }
             Ok(_) => self.authenticator.holdoff.accepted(),
             Err(_) => {}
@@ -200,7 +210,7 @@ impl Remote {
     /// Fails as in an outage while the registry refuses the login.
     pub(crate) fn require_login(&self) -> Result<()> {
         let cause = self.authenticator.holdoff.cause();
-        cause.map_or(Ok(()), |cause| Err(MirrorError::Unavailable(cause)))
+        cause.map_or(Ok(()), |cause| Err(ContentError::Unavailable(cause)))
     }
 
     async fn answering_challenges(&self, mut request: Request, scopes: &str) -> Result<Response> {
@@ -269,7 +279,7 @@ impl Remote {
         );
         match outcome? {
             response if response.status() == StatusCode::TOO_MANY_REQUESTS => {
-                Err(MirrorError::RateLimited(http::retry_after(&response)))
+                Err(ContentError::RateLimited(http::retry_after(&response)))
             }
             response => Ok(response),
         }

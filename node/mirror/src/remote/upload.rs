@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::push::push_scope;
 use super::{Remote, http, timed_out};
-use crate::{ByteStream, MirrorError, Result};
+use registry::content::{ByteStream, ContentError, Result};
 
 /// Blobs above this size use a resumable upload. Smaller blobs are sent in one request, unless the connection has
 /// failed recently.
@@ -33,7 +33,7 @@ fn location(response: &Response) -> Result<Url> {
     let location = http::header(response, LOCATION);
     http::follow(
         response.url(),
-        location.ok_or_else(|| MirrorError::Invalid("the upload has no location".to_owned()))?,
+        location.ok_or_else(|| ContentError::Invalid("the upload has no location".to_owned()))?,
     )
 }
 
@@ -107,7 +107,7 @@ impl Remote {
         let outcome = self
             .complete((upload, is_resumable), blob, bytes, &scope)
             .await;
-        if !outcome.as_ref().is_err_and(MirrorError::is_retryable) {
+        if !outcome.as_ref().is_err_and(ContentError::is_retryable) {
             self.uploads.remove(&key);
         }
         outcome
@@ -156,7 +156,7 @@ impl Remote {
                     StatusCode::CONFLICT | StatusCode::RANGE_NOT_SATISFIABLE
                 )
             {
-                return Err(MirrorError::Unavailable(format!(
+                return Err(ContentError::Unavailable(format!(
                     "{what} cannot be resumed yet"
                 )));
             }

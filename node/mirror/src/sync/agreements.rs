@@ -9,9 +9,10 @@ use proto::resource::{SyncAgreement, SyncRule};
 use super::moves::Agreement;
 use super::worker::Worker;
 use super::{Rules, SUBJECT_PREFIX};
-use crate::age::IMPORT_SUBJECT;
+use crate::rule_scope;
 use crate::selection::Image;
-use crate::{Result, rule_scope};
+use registry::content::IMPORT_SUBJECT;
+use registry::content::Result;
 
 metadata::plain_kind! {
     /// The agreements of all sync rules. The names of a rule's agreements start with the rule's name and a space.

@@ -11,7 +11,8 @@ use runtime::Age as _;
 use super::worker::Worker;
 use super::{FAILURES_LISTED, Progress, Rules};
 use crate::copy::Copier;
-use crate::{MirrorError, Result, optional, rule_scope};
+use crate::rule_scope;
+use registry::content::{ContentError, Result, optional};
 
 /// How often a rule that runs on events checks whether its conflicts were settled.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -98,7 +99,7 @@ impl Worker {
                 // A scan or signature rule on either cluster may refuse the tag. Its conflict then stays as it is.
                 if [source.as_ref().err(), destination.as_ref().err()]
                     .into_iter()
-                    .any(|error| matches!(error, Some(MirrorError::Denied(_))))
+                    .any(|error| matches!(error, Some(ContentError::Denied(_))))
                 {
                     continue;
                 }

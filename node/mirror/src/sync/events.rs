@@ -10,7 +10,7 @@ use super::prune::DELETES;
 use super::worker::{Worker, failure};
 use crate::copy::{Copier, Pair};
 use crate::remote::Remote;
-use crate::{MirrorError, Result, optional};
+use registry::content::{ContentError, Result, optional};
 
 pub(super) const BATCH_EVENTS: usize = 50;
 /// How long a copy must run before it is shown in the rule's progress. Each progress update costs a Raft log entry.
@@ -233,14 +233,14 @@ impl Worker {
                     .resolve(&pair.to, &Reference::Digest(subject))
                     .await
                 {
-                    Err(MirrorError::NotFound(_)) => continue,
+                    Err(ContentError::NotFound(_)) => continue,
                     Err(error) if error.is_retryable() => return Err(error),
                     _ => {}
                 }
             }
             if let Err(error) = self.copy(copier, &pair, &reference).await?
                 // Do not report a failure if the source has deleted the image since the event.
-                && !matches!(copier.source.manifest(&name, &reference).await, Err(MirrorError::NotFound(_)))
+                && !matches!(copier.source.manifest(&name, &reference).await, Err(ContentError::NotFound(_)))
             {
                 tracing::warn!(rule = self.name, repository = %name, %reference, %error, "failed to sync an image");
                 let separator = if reference.tag().is_some() { ':' } else { '@' };

@@ -9,7 +9,7 @@ use super::Progress;
 use super::events::{BATCH_EVENTS, Followed};
 use super::worker::{Worker, is_due};
 use crate::remote::Remote;
-use crate::{MirrorError, Result};
+use registry::content::{ContentError, Result};
 
 /// How long a request for new events waits. It is shorter than the request timeout and the timeouts of common proxies.
 const LONG_POLL: Duration = Duration::from_secs(20);
@@ -77,7 +77,7 @@ impl Worker {
             // A rule that only prunes needs no event feed, so its source can be any registry.
             Err(_) if is_new && !self.rule.on_events => return Ok(true),
             // The source used to have an event feed, so it must have been replaced by another registry.
-            Err(MirrorError::Invalid(_)) if !self.rule.on_events => return self.pause().await,
+            Err(ContentError::Invalid(_)) if !self.rule.on_events => return self.pause().await,
             source => source?,
         };
         let cursor = match source.continued(&progress.source_cluster_id, progress.event_cursor) {

@@ -9,9 +9,10 @@ use super::moves::{Agreement, Moves, Side, Verdict, decide};
 use super::peer::{self, Reply};
 use super::worker::Worker;
 use crate::copy::{Copied, MoveGuard, Pair};
+use crate::headers::own_fingerprint;
 use crate::remote::Remote;
-use crate::store::Destination as _;
-use crate::{MirrorError, Result};
+use registry::content::Destination as _;
+use registry::content::{ContentError, Result};
 
 /// The [`MoveGuard`] of a sync rule.
 pub(super) struct Guard<'a> {
@@ -48,7 +49,7 @@ impl Guard<'_> {
         } else {
             "pull"
         };
-        let request = format!("{} {direction} {own}", self.worker.local.fingerprint()?);
+        let request = format!("{} {direction} {own}", own_fingerprint(&self.worker.local)?);
         let reference = Reference::Tag(tag.clone());
         let header = self
             .remote
@@ -136,7 +137,7 @@ impl MoveGuard for Guard<'_> {
             return Ok(None);
         };
         if source.moves.digest != digest.to_string() {
-            return Err(MirrorError::unavailable(
+            return Err(ContentError::unavailable(
                 "the tag has moved during the copy",
             ));
         } else if source.moves.digest == destination.moves.digest {
@@ -144,7 +145,7 @@ impl MoveGuard for Guard<'_> {
         } else if self.worker.rule.overwrites {
             let refusal = "another rule copies this tag in the opposite direction, so the rule cannot have --overwrite";
             return if is_two_way {
-                Err(MirrorError::Invalid(refusal.to_owned()))
+                Err(ContentError::Invalid(refusal.to_owned()))
             } else {
                 Ok(None)
             };

@@ -29,9 +29,9 @@ pub use self::agreements::Agreements;
 pub use self::conflicts::conflict_warnings;
 pub use self::peer::reply_to_peer;
 pub use self::withheld::{confined, residency_problems};
-pub use crate::age::SYNC_SUBJECT_PREFIX as SUBJECT_PREFIX;
 use crate::cache::Cache;
-use crate::local::Local;
+pub use metadata::event::SYNC_SUBJECT_PREFIX as SUBJECT_PREFIX;
+use registry::content::Local;
 
 const PATTERNS_MAX: usize = 1000;
 /// The lowest bandwidth limit that a rule may set, in bytes per second. At lower rates, connections time out between
@@ -147,7 +147,7 @@ pub fn secret_name(name: &str) -> String {
 pub async fn verify(
     cache: &Arc<Cache>,
     rule: resource::Stored<SyncRule>,
-) -> crate::Result<SyncRun> {
+) -> registry::content::Result<SyncRun> {
     worker::Worker::new(cache.local(), cache.clone(), rule)
         .verify()
         .await

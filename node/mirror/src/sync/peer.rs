@@ -12,8 +12,10 @@ use super::moves::{Agreement, Moves};
 use super::worker::Worker;
 use super::{Progress, Rules, agreements};
 use crate::cache::Cache;
+use crate::headers::own_fingerprint;
 use crate::remote::Remote;
-use crate::{MirrorError, Result, headers, rule_scope};
+use crate::{headers, rule_scope};
+use registry::content::{ContentError, Result};
 
 const FINGERPRINT_MAX_BYTES: usize = 64;
 
@@ -58,7 +60,7 @@ pub fn reply_to_peer(
     image: Option<(&RepositoryName, &Tag)>,
 ) -> Result<String> {
     let mut reply = Reply {
-        fingerprint: cache.local().fingerprint()?,
+        fingerprint: own_fingerprint(cache.local())?,
         ..Reply::default()
     };
     if let Some((own, tag)) = image
@@ -86,7 +88,7 @@ pub fn reply_to_peer(
             Ok(())
         })?;
     }
-    serde_json::to_string(&reply).map_err(MirrorError::unavailable)
+    serde_json::to_string(&reply).map_err(ContentError::unavailable)
 }
 
 /// Parses the other cluster's reply, and drops any part of it that is not safe to store or to show.
@@ -109,7 +111,10 @@ impl Worker {
         if self.is_peer_identified.load(Ordering::Relaxed) && !again {
             return Ok(());
         }
-        let Ok(reply) = remote.ask_sync_peer(&self.local.fingerprint()?, None).await else {
+        let Ok(reply) = remote
+            .ask_sync_peer(&own_fingerprint(&self.local)?, None)
+            .await
+        else {
             return Ok(());
         };
         let peer = parse(reply).fingerprint;

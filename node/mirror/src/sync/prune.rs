@@ -14,12 +14,13 @@ use proto::resource::SyncRun;
 use super::run::{fail, tolerate};
 use super::worker::Worker;
 use crate::copy::Copier;
-use crate::{Destination as _, MirrorError, Result, Source as _, optional, rule_scope};
+use crate::rule_scope;
+use registry::content::{ContentError, Destination as _, Result, Source as _, optional};
 
 pub(super) const DELETES: [&str; 3] = ["tag.delete", "manifest.delete", "manifest.collect"];
 
-fn only_here() -> MirrorError {
-    MirrorError::Invalid("the source no longer has it, so a run would prune it".to_owned())
+fn only_here() -> ContentError {
+    ContentError::Invalid("the source no longer has it, so a run would prune it".to_owned())
 }
 
 impl Worker {
@@ -36,7 +37,7 @@ impl Worker {
                     fail(
                         run,
                         "nothing was pruned",
-                        &MirrorError::Invalid(reason.to_owned()),
+                        &ContentError::Invalid(reason.to_owned()),
                     );
                     return Ok(());
                 }
@@ -246,7 +247,7 @@ impl Worker {
         digest: Digest,
     ) -> Result<bool> {
         match self.is_gone(copier, name, Reference::Digest(digest)).await {
-            Err(MirrorError::Denied(_)) => Ok(false),
+            Err(ContentError::Denied(_)) => Ok(false),
             outcome => outcome,
         }
     }
@@ -314,7 +315,7 @@ impl Worker {
                 | Rejection::ManifestUnknown
                 | Rejection::PreconditionFailed { .. },
             ) => Ok(false),
-            Err(rejection) => Err(MirrorError::Denied(format!(
+            Err(rejection) => Err(ContentError::Denied(format!(
                 "it cannot be pruned: {rejection}"
             ))),
         }

@@ -10,7 +10,8 @@ use runtime::Age as _;
 use super::FAILURES_LISTED;
 use super::worker::{Worker, failure};
 use crate::copy::{Copied, Copier, WARNINGS_MAX};
-use crate::{MirrorError, Result, rule_scope};
+use crate::rule_scope;
+use registry::content::{ContentError, Result};
 
 /// How often a run saves its progress. After a failover, the new leader repeats only the work done since the last save.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,7 +30,7 @@ pub(super) fn tolerate<T>(run: &mut SyncRun, what: &str, outcome: Result<T>) -> 
     }
 }
 
-pub(super) fn fail(run: &mut SyncRun, what: &str, error: &MirrorError) {
+pub(super) fn fail(run: &mut SyncRun, what: &str, error: &ContentError) {
     let failure = failure(what, error);
     // Skip duplicates, because a resumed run can encounter the same failure again.
     if !run.failures.contains(&failure) {
@@ -43,7 +44,7 @@ pub(super) fn fail(run: &mut SyncRun, what: &str, error: &MirrorError) {
 /// Reports a pattern of the rule that matches nothing. This fails `sync verify`, because users end a migration on its result.
 fn unmatched_pattern(copier: &Copier<'_>, run: &mut SyncRun, pattern: String, reason: &str) {
     if copier.only_compares {
-        fail(run, &pattern, &MirrorError::Invalid(reason.to_owned()));
+        fail(run, &pattern, &ContentError::Invalid(reason.to_owned()));
     } else {
         copier.warn(pattern, reason);
     }
@@ -169,7 +170,7 @@ impl Worker {
             if let Some(name) = tolerate(
                 run,
                 &name,
-                RepositoryName::parse(&name).map_err(MirrorError::from),
+                RepositoryName::parse(&name).map_err(ContentError::from),
             )? {
                 self.repository(copier, &name, run, &mut saved, &mut unmatched)
                     .await?;
@@ -225,7 +226,7 @@ impl Worker {
             .ok()
             .filter(|_| is_dated)
         {
-            Some(tag) => crate::age::unix_ms(view, &name, &tag),
+            Some(tag) => registry::content::unix_ms(view, &name, &tag),
             None => Ok::<_, metadata::view::ViewError>(0),
         };
         let mut dated: Vec<_> = self
@@ -251,7 +252,7 @@ impl Worker {
     ) -> Result<()> {
         let listed = match self.source_tags(copier, name).await {
             // Docker's registry returns 404 for the tag list of a repository that never had a tag.
-            Err(MirrorError::NotFound(_))
+            Err(ContentError::NotFound(_))
                 if !self.rule.repositories.contains(&name.to_string()) =>
             {
                 return Ok(());

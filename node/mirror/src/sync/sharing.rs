@@ -4,9 +4,9 @@ use metadata::keep::{Deleter, Reason, Reasons};
 use oci::{Digest, Reference, RepositoryName, Tag};
 
 use super::worker::Worker;
-use crate::Result;
 use crate::copy::Copier;
 use crate::selection::{self, History, Image};
+use registry::content::Result;
 
 impl Worker {
     /// Returns true if this rule is recorded as wanting a tag that another rule or import wrote.
@@ -34,7 +34,7 @@ impl Worker {
             }
             image.select(&self.local.subject, &History::load(view)?)
         })?;
-        self.local.note_selections(note.as_slice()).await
+        selection::note_selections(&self.local, note.as_slice()).await
     }
 
     pub(super) async fn note_left(
@@ -50,7 +50,7 @@ impl Worker {
                 .map(|image| image.leave(&self.local.subject))
                 .transpose()
         })?;
-        self.local.note_selections(note.as_slice()).await
+        selection::note_selections(&self.local, note.as_slice()).await
     }
 
     /// Returns true if an image set, import or other rule still needs an image that this rule would prune. The image is
@@ -76,7 +76,7 @@ impl Worker {
                     }
                     None => Ok(None),
                 })?;
-            self.local.note_selections(note.as_slice()).await?;
+            selection::note_selections(&self.local, note.as_slice()).await?;
         }
         Ok(true)
     }

@@ -9,7 +9,7 @@ use proto::resource::SyncRule;
 
 use super::Rules;
 use super::worker::Worker;
-use crate::Result;
+use registry::content::Result;
 
 type Read<T> = std::result::Result<T, ViewError>;
 

@@ -19,10 +19,11 @@ use super::{Progress, Rules, SUBJECT_PREFIX, follows_source, secret_name};
 use crate::block::BlockCache;
 use crate::cache::Cache;
 use crate::copy::{Copied, Copier, Pair};
-use crate::local::Local;
 use crate::remote::Remote;
-use crate::{MirrorError, Result, rule_scope};
+use crate::rule_scope;
 use metadata::placement::Topology;
+use registry::content::Local;
+use registry::content::{ContentError, Result};
 
 const IDLE_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_FIRST: Duration = Duration::from_millis(500);
@@ -53,7 +54,7 @@ pub(super) struct Worker {
 }
 
 /// Formats a failure as `NAME: reason` for the rule's progress record, truncating it if necessary.
-pub(super) fn failure(what: &str, error: &MirrorError) -> String {
+pub(super) fn failure(what: &str, error: &ContentError) -> String {
     let line = format!("{what}: {error}");
     line[..line.floor_char_boundary(FAILURE_MAX_BYTES)].to_owned()
 }
@@ -102,7 +103,7 @@ impl Worker {
                     self.update(|progress| progress.error = error.to_string())
                         .await,
                 );
-                if let MirrorError::RateLimited(Some(wait)) = error {
+                if let ContentError::RateLimited(Some(wait)) = error {
                     job.run_next_in(wait.clamp(RETRY_FIRST, RATE_LIMIT_LONGEST));
                 }
             }
@@ -307,10 +308,10 @@ impl Worker {
         } else if let Some(reason) =
             confinement(&self.local.look(Topology::load)?, &self.rule, from)
         {
-            return Err(MirrorError::Denied(reason));
+            return Err(ContentError::Denied(reason));
         }
         if to != *from && self.wants(to.as_str()) && self.reads_own_cluster()? {
-            return Err(MirrorError::Invalid(format!(
+            return Err(ContentError::Invalid(format!(
                 "the source is this cluster, and the rule would copy {to} again without end"
             )));
         }
@@ -381,7 +382,7 @@ impl Worker {
         let copied = self.attempt(copier, pair, copy).await?;
         self.job.succeeded();
         // A cache lacks the platforms that nobody has pulled, and may evict an image during the copy.
-        if matches!(copied, Err(MirrorError::NotFound(_)))
+        if matches!(copied, Err(ContentError::NotFound(_)))
             && copier.source_of(pair).is_cache(&pair.from).await?
         {
             return Ok(Ok(Copied::Uncached));
@@ -401,7 +402,7 @@ impl Worker {
         loop {
             let outcome = step().await;
             match outcome {
-                Err(error @ MirrorError::RateLimited(_)) => return Err(error),
+                Err(error @ ContentError::RateLimited(_)) => return Err(error),
                 Err(error) if error.is_retryable() => {
                     // Test for an outage by requesting an unrelated digest, because a healthy registry may return 500
                     // for a single broken tag.
@@ -412,7 +413,7 @@ impl Worker {
                     ];
                     if probes
                         .iter()
-                        .any(|probe| probe.as_ref().is_err_and(MirrorError::is_retryable))
+                        .any(|probe| probe.as_ref().is_err_and(ContentError::is_retryable))
                     {
                         return Err(error);
                     } else if attempt == ATTEMPTS {

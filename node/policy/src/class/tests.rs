@@ -2,10 +2,10 @@ use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use futures::{StreamExt as _, stream};
-use mirror::{ByteStream, Document};
 use oci::media_type::{DOCKER_MANIFEST, OCI_CONFIG, OCI_EMPTY, OCI_MANIFEST};
 use oci::{Algorithm, Reference, Tag};
 use proptest::prelude::*;
+use registry::content::{ByteStream, Document};
 use serde_json::{Value, json};
 
 use super::*;

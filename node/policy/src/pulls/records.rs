@@ -8,9 +8,9 @@ use metadata::pullers::{self, LastPullers};
 use metadata::query::{self, ManifestRecord, browse};
 use metadata::resource::{self, ABSENT, Invalid};
 use metadata::view::{MetadataView, ViewError};
-use mirror::Result;
 use oci::{Digest, RepositoryName};
 use proto::resource::{AccountTime, LastPull, Pullers};
+use registry::content::Result;
 
 pub(super) type Image = (RepositoryName, Digest);
 

@@ -113,7 +113,7 @@ pub(super) fn newest_first(
     // One pass over all histories is several times faster than a seek for each tag.
     let mut last_changes = HashMap::new();
     query::tag_histories(view, name, |tag, history| {
-        let last = mirror::dated(history).filter(|last| last.digest.is_some());
+        let last = registry::content::dated(history).filter(|last| last.digest.is_some());
         if let Some(last) = last {
             let first = first_set(&last, history);
             last_changes.insert(tag, (last, first));

@@ -5,8 +5,8 @@ use std::time::Duration;
 use fixture::{DAY, Fixture};
 use metadata::ids::NodeId;
 use metadata::testing::images::Images;
-use mirror::Local;
 use proto::resource::RetentionRule;
+use registry::content::Local;
 
 use super::*;
 use crate::{Options, Pull};

@@ -6,8 +6,8 @@ use std::time::Duration;
 use metadata::command::Command;
 use metadata::policy::parse_image_name;
 use metadata::resource;
-use mirror::{Local, Result};
 use proto::resource::ScanAttempt;
+use registry::content::{Local, Result};
 use runtime::{Age as _, Shutdown};
 
 use super::due::Image;

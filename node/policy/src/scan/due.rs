@@ -10,9 +10,9 @@ use metadata::age::Now;
 use metadata::pulls::{self, IN_USE_MS};
 use metadata::query::{self, browse};
 use metadata::resource::{self, Stored};
-use mirror::{Result, optional};
 use oci::{Digest, RepositoryName};
 use proto::resource::ScanRule;
+use registry::content::{Result, optional};
 use runtime::{Age as _, JobProgress};
 
 use super::Scans;

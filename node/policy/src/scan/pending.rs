@@ -3,10 +3,10 @@
 use metadata::command::{ChangeResources, Command};
 use metadata::policy::image_name;
 use metadata::resource::{self, Stored};
-use mirror::{MirrorError, Result, Source as _};
 use oci::{Digest, Reference, RepositoryName};
 use proto::admin::ImageVerdict;
 use proto::resource::{ScanRequest, ScanResult, ScanRule};
+use registry::content::{ContentError, Result, Source as _};
 
 use super::results::{lender, own_result};
 use super::{DAY_MS, Requests, result, show};
@@ -181,7 +181,7 @@ impl Policies {
             .images(repository, self.local.resolve(repository, reference).await?)
             .await?;
         if self.has_scanner() && images.is_empty() {
-            return Err(MirrorError::Invalid(format!(
+            return Err(ContentError::Invalid(format!(
                 "cannot scan {reference}: it is neither a container image nor an index with an \
                  image that is stored here. If the repository is a pull-through cache, pull the \
                  image first"
@@ -225,7 +225,7 @@ impl Policies {
         requests: Vec<(Digest, ScanRequest)>,
     ) -> Result<()> {
         if !self.has_scanner() {
-            return Err(MirrorError::Invalid(
+            return Err(ContentError::Invalid(
                 "no scanner is configured; set scan.trivy on every node".to_owned(),
             ));
         }

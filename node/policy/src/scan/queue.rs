@@ -7,8 +7,8 @@ use metadata::event;
 use metadata::policy::parse_image_name;
 use metadata::resource;
 use metadata::view::MetadataView;
-use mirror::Result;
 use oci::Digest;
+use registry::content::Result;
 
 use super::Requests;
 use super::due::{DueImages, Image};

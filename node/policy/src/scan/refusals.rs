@@ -19,9 +19,9 @@ use metadata::policy::repositories_with;
 use metadata::query::{self, browse};
 use metadata::resource::{self, SINGLETON};
 use metadata::view::MetadataView;
-use mirror::Result;
 use oci::{Digest, Reference, RepositoryName, Tag};
 use proto::resource::{ScanExpiry, ScanResult};
+use registry::content::Result;
 use runtime::{Job, Shutdown};
 
 use super::results::own_result;

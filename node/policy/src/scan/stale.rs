@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use metadata::policy::image_name;
 use metadata::view::MetadataView;
 use metadata::{difference, query, resource};
-use mirror::Result;
 use oci::{Digest, RepositoryName};
 use proto::resource::{ScanRequest, ScanResult};
+use registry::content::Result;
 
 use super::due::Image;
 use super::pending::shortest_interval_ms;

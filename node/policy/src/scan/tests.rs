@@ -5,9 +5,9 @@ use fixture::{DAY, Fixture};
 use futures::{StreamExt as _, stream};
 use metadata::command::{Command, DeleteManifest};
 use metadata::policy::ScanResults;
-use mirror::{Destination as _, Document, Local};
 use oci::{Algorithm, Descriptor, MediaType, media_type};
 use proto::admin::ImageVerdict;
+use registry::content::{Destination as _, Document, Local};
 use serde_json::{Value, json};
 
 use super::due::QUEUED_MAX;

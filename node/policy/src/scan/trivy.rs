@@ -8,9 +8,9 @@ use bytes::Bytes;
 use bytesize::ByteSize;
 use futures::TryStreamExt as _;
 use input::Limits;
-use mirror::{Document, Local, MirrorError, Source as _};
 use oci::{Algorithm, Descriptor, Digest, MediaType, RepositoryName, media_type};
 use proto::resource::ScanResult;
+use registry::content::{ContentError, Document, Local, Source as _};
 use runtime::MemoryLimit;
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use serde_json::json;
@@ -43,7 +43,7 @@ pub(super) enum ScanError {
     #[error("{0}")]
     Unscannable(String),
     #[error(transparent)]
-    Content(#[from] MirrorError),
+    Content(#[from] ContentError),
     #[error("scan.trivy or its directory: {0}")]
     Io(#[from] std::io::Error),
 }
@@ -312,7 +312,7 @@ impl Trivy {
         }
         for blob in manifest.blobs() {
             match self.save(name, &blob.digest, &path(&blob.digest)).await {
-                Err(ScanError::Content(MirrorError::NotFound(_))) => {
+                Err(ScanError::Content(ContentError::NotFound(_))) => {
                     let reason =
                         format!("the layer {} is not stored in this registry", blob.digest);
                     return Err(ScanError::Unscannable(reason));
@@ -376,7 +376,7 @@ async fn write_blob(layout: &Path, media_type: &str, bytes: &[u8]) -> Result<Des
     );
     fs::create_dir_all(&directory).await?;
     fs::write(directory.join(digest.hex()), bytes).await?;
-    let media_type = MediaType::parse(media_type).map_err(MirrorError::from)?;
+    let media_type = MediaType::parse(media_type).map_err(ContentError::from)?;
     Ok(Descriptor::new(media_type, digest, bytes.len() as u64))
 }
 

@@ -14,9 +14,9 @@ use metadata::policy::{image_name, parse_image_name};
 use metadata::query;
 use metadata::resource;
 use metadata::view::MetadataView;
-use mirror::{Destination as _, Document, MirrorError, Result, Source as _, optional};
 use oci::{Algorithm, Descriptor, Digest, MediaType, Reference, RepositoryName, media_type};
 use proto::resource::{ScanDatabase, ScanResult};
+use registry::content::{ContentError, Destination as _, Document, Result, Source as _, optional};
 use runtime::{Job, JobProgress, Shutdown};
 use serde_json::json;
 
@@ -44,7 +44,7 @@ const OURS: &str = "dev.argosy.scanner";
 #[derive(Debug, thiserror::Error)]
 enum RoundError {
     #[error(transparent)]
-    Cluster(#[from] MirrorError),
+    Cluster(#[from] ContentError),
     #[error("{0}: {1}")]
     Image(String, String),
     #[error(
@@ -330,7 +330,11 @@ pub(super) fn with_failure(before: ScanResult, error: &ScanError) -> ScanResult 
     }
 }
 
-async fn note_database(local: &mirror::Local, built_unix_ms: u64, now_ms: u64) -> Result<()> {
+async fn note_database(
+    local: &registry::content::Local,
+    built_unix_ms: u64,
+    now_ms: u64,
+) -> Result<()> {
     let is_stale = built_unix_ms > 0 && now_ms.saturating_sub(built_unix_ms) > STALE_DATABASE_MS;
     let (used, known) = (
         ScanDatabase {
@@ -351,7 +355,7 @@ async fn note_database(local: &mirror::Local, built_unix_ms: u64, now_ms: u64) -
 
 /// Stores the reports as referrers of the image, and deletes the reports of earlier scans.
 async fn attach(
-    local: &mirror::Local,
+    local: &registry::content::Local,
     name: &RepositoryName,
     image: &Document,
     reports: Reports,
@@ -367,7 +371,7 @@ async fn attach(
                 .put_blob(name, &blob, stream::iter([Ok(bytes)]).boxed())
                 .await?;
         }
-        Ok::<_, MirrorError>(blob)
+        Ok::<_, ContentError>(blob)
     };
     let (config, mut stored) = (
         store(media_type::OCI_EMPTY, Bytes::from_static(b"{}")).await?,

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use metadata::query;
 use metadata::view::{MetadataView, ViewError};
-use mirror::Result;
 use oci::{Algorithm, Digest, Hasher, MediaType, Reference, RepositoryName, Tag};
+use registry::content::Result;
 
 use super::READS_MAX;
 use super::formats::COSIGN_PREDICATE;

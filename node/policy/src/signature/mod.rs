@@ -5,9 +5,9 @@ mod formats;
 
 use metadata::query;
 use metadata::resource::{Invalid, Stored};
-use mirror::{MirrorError, Result, Source, optional};
 use oci::{Digest, Tag};
 use proto::resource::SignatureRule;
+use registry::content::{ContentError, Result, Source, optional};
 use trust::verify::TrustedKeys;
 
 use crate::{Policies, Pull, class, gate};
@@ -101,7 +101,7 @@ impl Policies {
         {
             return Ok(None);
         }
-        let keys = TrustedKeys::parse(&rule.body.keys_pem).map_err(MirrorError::Invalid)?;
+        let keys = TrustedKeys::parse(&rule.body.keys_pem).map_err(ContentError::Invalid)?;
         let mut reads_left = pull.upstream.map_or(READS_MAX, |_| UPSTREAM_READS_MAX);
         for signed in signable {
             let Some(verified) = self.find(pull, signed, &keys, &mut reads_left).await? else {
@@ -142,7 +142,7 @@ impl Policies {
         rule: &SignatureRule,
     ) -> Result<Option<Verified>> {
         let (keys, mut reads_left) = (
-            TrustedKeys::parse(&rule.keys_pem).map_err(MirrorError::Invalid)?,
+            TrustedKeys::parse(&rule.keys_pem).map_err(ContentError::Invalid)?,
             READS_MAX,
         );
         self.find(pull, pull.digest, &keys, &mut reads_left).await

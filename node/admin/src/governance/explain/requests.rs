@@ -97,7 +97,7 @@ impl Governance {
         &self,
         question: &Question,
         pull: &Pull<'_>,
-    ) -> Result<mirror::Result<Option<String>>> {
+    ) -> Result<registry::content::Result<Option<String>>> {
         let permissions = self.admin.look(|view| {
             let has_logins = resource::is_login_required(view)?;
             let subject = question.subject.as_ref().filter(|_| has_logins);

@@ -278,7 +278,7 @@ fn a_tag_gets_its_age_back() {
     push(at(7, &images), "old", &["v1"]);
     delete(at(9, &images), "old");
     rewind(&images, 8);
-    let last = mirror::last_change(
+    let last = registry::content::last_change(
         &images.log.snapshot(),
         &images.name,
         &Tag::parse("v1").unwrap(),

@@ -7,12 +7,12 @@ use admin::{AdminError, Review, ReviewOptions, Reviewed as _};
 use airgap::Selection;
 use futures::TryStreamExt as _;
 use metadata::query;
-use mirror::Source as _;
 use mirror::cache::Wanted;
 use oci::{DOCKER_HUB, Digest, Reference, Tag};
 use policy::{ManifestRequest, PolicyError, Pull};
 use proto::admin::{AddUpstreamRequest, ApplyRequest, SetImageStatus};
 use proto::resource::{RemoteEndpoint, Upstream};
+use registry::content::Source as _;
 use serde_json::json;
 
 use super::public::Public;
@@ -295,7 +295,7 @@ async fn an_imported_image_outlasts_the_upstream_that_had_cached_it() {
         .await
         .unwrap();
     assert_eq!(far.get(NGINX, HUB, "1.27").await, Some(image.digest));
-    let local = mirror::Local {
+    let local = registry::content::Local {
         log: far.world.fixture.log(),
         registry: far.world.registry.clone(),
         subject: String::new(),

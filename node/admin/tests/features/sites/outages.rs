@@ -7,10 +7,10 @@ use std::time::Duration;
 use metadata::keep::{Reason, Reasons};
 use metadata::view::MetadataView;
 use metadata::{cached, query};
-use mirror::MirrorError;
 use mirror::cache::TagFreshness::{self, Current, Incomplete, Stale};
 use mirror::cache::{Cache, Target};
 use oci::{Digest, Reference, RepositoryName, Tag};
+use registry::content::ContentError;
 use serde_json::json;
 
 use super::public::{Mode, Public};
@@ -74,7 +74,7 @@ impl Site {
     pub(super) async fn get(
         &self,
         reference: Reference,
-    ) -> Result<(Digest, TagFreshness), MirrorError> {
+    ) -> Result<(Digest, TagFreshness), ContentError> {
         let caller = caller();
         let found = self
             .cache
@@ -83,7 +83,7 @@ impl Site {
         Ok((found.value.0.digest, freshness))
     }
 
-    pub(super) async fn resolve(&self) -> Result<(Digest, TagFreshness), MirrorError> {
+    pub(super) async fn resolve(&self) -> Result<(Digest, TagFreshness), ContentError> {
         self.get(Reference::Tag(stable())).await
     }
 
@@ -215,9 +215,9 @@ async fn a_slow_check_does_not_bring_back_a_withdrawn_tag() {
     assert_matches!(site.resolve().await, Ok((_, Stale)));
     site.public.set_mode(Mode::Up);
     site.public.withdraw("app", &stable());
-    assert_matches!(site.resolve().await, Err(MirrorError::NotFound(_)));
+    assert_matches!(site.resolve().await, Err(ContentError::NotFound(_)));
     tokio::time::sleep(super::public::SLOW / 2).await;
-    assert_matches!(site.resolve().await, Err(MirrorError::NotFound(_)));
+    assert_matches!(site.resolve().await, Err(ContentError::NotFound(_)));
 }
 
 #[tokio::test]
@@ -317,11 +317,11 @@ async fn a_maintenance_page_is_an_outage_but_a_refusal_is_not() {
         site.public.set_mode(Mode::Page(status));
         assert_eq!(cache.referrers(&site.target, &digest).await, Ok(None));
         let uncached = site.get(Reference::parse("other").unwrap()).await;
-        assert_matches!(uncached, Err(MirrorError::Unavailable(_)));
+        assert_matches!(uncached, Err(ContentError::Unavailable(_)));
     }
     for status in [401, 403] {
         site.public.set_mode(Mode::Page(status));
-        assert_matches!(site.resolve().await, Err(MirrorError::Denied(_)));
+        assert_matches!(site.resolve().await, Err(ContentError::Denied(_)));
     }
     site.public.set_mode(Mode::Up);
     let referrers = cache.referrers(&site.target, &digest).await;
@@ -333,7 +333,7 @@ async fn an_upstream_recovers_after_its_token_endpoint_has_gone() {
     let site = Site::start("5m").await;
     let build = site.publish("1");
     site.public.set_mode(Mode::Challenging);
-    assert_matches!(site.resolve().await, Err(MirrorError::Unavailable(_)));
+    assert_matches!(site.resolve().await, Err(ContentError::Unavailable(_)));
     site.public.set_mode(Mode::Up);
     assert_eq!(site.resolve().await, Ok((build.index.digest, Current)));
 }
@@ -344,12 +344,12 @@ async fn a_tag_that_was_reported_absent_stays_absent_after_a_restart() {
     let build = site.publish("1");
     site.pull(&build, &[AMD64]).await;
     site.public.withdraw("app", &stable());
-    assert_matches!(site.resolve().await, Err(MirrorError::NotFound(_)));
+    assert_matches!(site.resolve().await, Err(ContentError::NotFound(_)));
     site.wait_for(|view| stored_tag(view).is_none()).await;
 
     site.cache = site.world.fixture.cache(&site.world.registry);
     site.public.set_mode(DOWN);
-    assert_matches!(site.resolve().await, Err(MirrorError::NotFound(_)));
+    assert_matches!(site.resolve().await, Err(ContentError::NotFound(_)));
     site.get(Reference::Digest(build.index.digest))
         .await
         .unwrap();
@@ -362,7 +362,7 @@ async fn a_tag_that_was_reported_absent_stays_absent_after_a_restart() {
 #[tokio::test]
 async fn a_tag_that_another_node_has_stored_since_is_not_absent() {
     let mut site = Site::start("0s").await;
-    assert_matches!(site.resolve().await, Err(MirrorError::NotFound(_)));
+    assert_matches!(site.resolve().await, Err(ContentError::NotFound(_)));
     let other = site.world.fixture.cache(&site.world.registry);
     let first = std::mem::replace(&mut site.cache, other);
     let build = site.publish("1");
@@ -383,7 +383,7 @@ async fn an_outage_does_not_bring_back_a_tag_that_was_deleted_here() {
         .delete_tag(&caller, &repository, &tag, any);
     deleted.await.unwrap();
     site.public.set_mode(DOWN);
-    assert_matches!(site.resolve().await, Err(MirrorError::Unavailable(_)));
+    assert_matches!(site.resolve().await, Err(ContentError::Unavailable(_)));
 }
 
 #[tokio::test]

@@ -13,12 +13,12 @@ use futures::{StreamExt as _, stream};
 use metadata::memory::MemoryView;
 use metadata::query;
 use metadata::view::{MetadataView, ViewError};
-use mirror::MirrorError;
 use mirror::cache::{Place, Wanted};
 use oci::{Algorithm, Digest, Reference, RepositoryName, Tag};
 use proto::admin::{ApplyImageSetRequest, ImageSetStatus, ListImageSetsRequest};
 use proto::resource::TrustedKey;
 use registry::Freshness;
+use registry::content::ContentError;
 use serde_json::{Value, json};
 use storage::error::StorageError;
 use storage::state::{Applied, StateCheckpoint};
@@ -201,7 +201,8 @@ impl Site {
         reference: &str,
     ) -> Option<Digest> {
         let (repository, reference) = (name(repository), Reference::parse(reference).unwrap());
-        mirror::optional(self.try_pull(&repository, namespace, &reference).await).unwrap()
+        registry::content::optional(self.try_pull(&repository, namespace, &reference).await)
+            .unwrap()
     }
 
     async fn try_pull(
@@ -209,7 +210,7 @@ impl Site {
         repository: &RepositoryName,
         namespace: Option<&str>,
         reference: &Reference,
-    ) -> Result<Digest, MirrorError> {
+    ) -> Result<Digest, ContentError> {
         let (cache, caller) = (&self.world.cache, caller());
         let places = self.places(repository, namespace, Wanted::Manifest(reference));
         let place = places.await.into_iter().next();

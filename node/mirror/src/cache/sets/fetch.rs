@@ -16,7 +16,7 @@ use super::{Set, Worker, placed};
 use crate::cache::{Location, Target};
 use crate::copy::{Copier, Pair};
 use crate::remote::Remote;
-use crate::{Destination as _, MirrorError, Result, Source as _};
+use registry::content::{ContentError, Destination as _, Result, Source as _};
 
 const IMAGES_AT_ONCE: usize = 8;
 /// The maximum number of attempts to copy one image in one pass when the network connection keeps breaking.
@@ -50,7 +50,7 @@ struct Pass<'a> {
     blobs: Turns<Digest>,
     /// The upstreams found to be down or rate limiting during this pass. Their remaining images fail immediately
     /// instead of each waiting for a timeout.
-    outages: parking_lot::Mutex<HashMap<String, MirrorError>>,
+    outages: parking_lot::Mutex<HashMap<String, ContentError>>,
 }
 
 impl Worker {
@@ -189,7 +189,7 @@ impl Pass<'_> {
             return Ok(());
         }
         let name =
-            ImageName::parse(&image).map_err(|error| MirrorError::Invalid(error.to_string()))?;
+            ImageName::parse(&image).map_err(|error| ContentError::Invalid(error.to_string()))?;
         let place = |view: &dyn metadata::view::MetadataView,
                      image: &str,
                      before: Option<&SetMember>| match before {
@@ -224,7 +224,7 @@ impl Pass<'_> {
                 member.error = format!("{:.ERROR_MAX_CHARS$}", error.to_string());
                 // Treat "denied" like "not found", because Docker Hub responds that way for unknown repositories.
                 member.is_skipped =
-                    matches!(error, MirrorError::NotFound(_) | MirrorError::Denied(_))
+                    matches!(error, ContentError::NotFound(_) | ContentError::Denied(_))
                         && set.optional_images.binary_search(&image).is_ok();
                 if let Some(digest) = cached.filter(|_| member.digest.is_empty()) {
                     member.digest = digest.to_string();
@@ -251,7 +251,7 @@ impl Pass<'_> {
         let copy = async {
             for _ in 1..ATTEMPTS {
                 match self.copy(image, target, &remote, reference).await {
-                    Err(MirrorError::Unavailable(_)) if remote.is_flapping() => {}
+                    Err(ContentError::Unavailable(_)) if remote.is_flapping() => {}
                     outcome => return outcome,
                 }
             }
@@ -262,10 +262,10 @@ impl Pass<'_> {
             outcome = self.watch_stalls(image, target, &remote) => outcome,
         };
         match &outcome {
-            Err(error @ MirrorError::RateLimited(_)) => {
+            Err(error @ ContentError::RateLimited(_)) => {
                 drop(outages().insert(upstream.name.clone(), error.clone()))
             }
-            Err(error @ MirrorError::Unavailable(_)) if remote.is_down().await => {
+            Err(error @ ContentError::Unavailable(_)) if remote.is_down().await => {
                 drop(outages().insert(upstream.name.clone(), error.clone()))
             }
             _ => {}
@@ -290,7 +290,7 @@ impl Pass<'_> {
                 .0
                 .is_none_or(|set| set.body.images.binary_search(image).is_err())
             {
-                return Err(MirrorError::Invalid("it has left the set".to_owned()));
+                return Err(ContentError::Invalid("it has left the set".to_owned()));
             }
             let stall = remote.stall.borrow().clone();
             if stall != shown {
@@ -299,7 +299,7 @@ impl Pass<'_> {
                     .await?;
                 shown.clone_from(&stall);
             }
-            let Some(error) = stall.map(MirrorError::Unavailable) else {
+            let Some(error) = stall.map(ContentError::Unavailable) else {
                 continue;
             };
             self.worker.cache.warn(&target.upstream, &error);
@@ -396,7 +396,7 @@ impl Pass<'_> {
             .local
             .look(|view| imageset::lacking(view, name, digest, &self.platforms))?;
         lacking.first().map_or(Ok(()), |lacking| {
-            Err(MirrorError::NotFound(format!(
+            Err(ContentError::NotFound(format!(
                 "the listed manifest {lacking}"
             )))
         })

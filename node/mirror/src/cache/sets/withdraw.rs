@@ -9,17 +9,17 @@ use oci::{Digest, Platforms, Reference};
 
 use crate::cache::Target;
 use crate::remote::Remote;
-use crate::{Local, MirrorError, Result, Source as _};
+use registry::content::{ContentError, Local, Result, Source as _};
 
 /// Returns true if the upstream reports that the manifest does not exist. "Denied" does not count: some registries use
 /// it for missing content, but it may also be a real refusal.
 async fn is_gone(remote: &Remote, target: &Target, reference: Reference) -> Result<bool> {
     let outcome = match remote.resolve(&target.remote, &reference).await {
-        Err(MirrorError::NotFound(_)) => remote.is_deleted(&target.remote, &reference).await,
+        Err(ContentError::NotFound(_)) => remote.is_deleted(&target.remote, &reference).await,
         outcome => outcome.map(|_| false),
     };
     match outcome {
-        Err(MirrorError::Denied(_)) => Ok(false),
+        Err(ContentError::Denied(_)) => Ok(false),
         outcome => outcome,
     }
 }
@@ -60,7 +60,7 @@ pub(super) async fn withdraw(
             && is_cached(&digest)?
         {
             let is_listed = match remote.referrers(&target.remote, &subject).await {
-                Err(MirrorError::Denied(_)) => true,
+                Err(ContentError::Denied(_)) => true,
                 listed => listed?.contains(&digest),
             };
             if !is_listed && !is_gone(remote, target, Reference::Digest(subject)).await? {

@@ -18,7 +18,8 @@ fn set_rule(site: &Site, rule: ScanRule) {
 
 async fn tag(site: &Site, repository: &str, digest: Digest, tag: &str) {
     let (local, name) = (&site.policies.local, name(repository));
-    let document = mirror::Source::manifest(local, &name, &Reference::Digest(digest)).await;
+    let document =
+        registry::content::Source::manifest(local, &name, &Reference::Digest(digest)).await;
     local
         .put_manifest(&name, &document.unwrap(), Some(&Tag::parse(tag).unwrap()))
         .await

@@ -1,6 +1,7 @@
 //! Determines when a tag was originally set, including for tags copied from another registry.
 
 use metadata::apply::TAG_HISTORY_MAX;
+use metadata::event::SYNC_SUBJECT_PREFIX;
 use metadata::ids::Timestamp;
 use metadata::query;
 use metadata::record::TagChange;
@@ -11,10 +12,7 @@ use oci::{RepositoryName, Tag};
 /// unknown.
 pub const TAG_TIME_HEADER: &str = "argosy-tag-time";
 /// The principal recorded in tag histories and the audit log for tags that are imported at a node's first start.
-pub(crate) const IMPORT_SUBJECT: &str = "import";
-/// The prefix of the principal recorded in tag histories and the audit log for a sync rule's changes. The rule's name
-/// follows it.
-pub const SYNC_SUBJECT_PREFIX: &str = metadata::event::SYNC_SUBJECT_PREFIX;
+pub const IMPORT_SUBJECT: &str = "import";
 
 /// Returns the last change of a tag. A tag that was copied, or reverted to an earlier digest, may have no record of
 /// when it was originally set. In that case, `source_time` is zero, which means unknown.
@@ -53,7 +51,7 @@ pub fn dated(history: &[TagChange]) -> Option<TagChange> {
 }
 
 /// Returns when a tag was set, in Unix milliseconds, or 0 if unknown. This is the value of [`TAG_TIME_HEADER`].
-pub(crate) fn unix_ms(
+pub fn unix_ms(
     view: &dyn MetadataView,
     name: &RepositoryName,
     tag: &Tag,

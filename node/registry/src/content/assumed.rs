@@ -15,7 +15,7 @@ use metadata::view::{MetadataView, ViewError};
 use metadata::{difference, query};
 use oci::{Digest, Reference, RepositoryName, Tag};
 
-use crate::{ByteStream, Document, Local, MirrorError, Result, Source};
+use super::{ByteStream, ContentError, Document, Local, Result, Source};
 
 struct AssumedLog {
     real: Arc<dyn MetadataLog>,
@@ -103,7 +103,7 @@ impl Source for Assumed {
         let found = self
             .local
             .look(|view| difference::resolve(view, repository, reference))?;
-        found.ok_or_else(|| MirrorError::NotFound(format!("the manifest {reference}")))
+        found.ok_or_else(|| ContentError::NotFound(format!("the manifest {reference}")))
     }
 
     async fn manifest(
@@ -117,7 +117,7 @@ impl Source for Assumed {
             Ok(record.zip(query::manifest_body(view, repository, &digest)?))
         })?;
         let (record, body) =
-            stored.ok_or_else(|| MirrorError::NotFound(format!("the manifest {digest}")))?;
+            stored.ok_or_else(|| ContentError::NotFound(format!("the manifest {digest}")))?;
         Ok(Document {
             digest,
             media_type: record.media_type,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::{Caller, Chunk, Registry};
 use async_trait::async_trait;
 use futures::{StreamExt as _, TryStreamExt as _};
 use metadata::command::{Command, ManifestReference, MountBlob};
@@ -13,11 +14,10 @@ use metadata::query;
 use metadata::response::{Rejection, Response};
 use metadata::view::{MetadataView, ViewError};
 use oci::{Descriptor, Digest, Reference, RepositoryName, Tag};
-use registry::{Caller, Chunk, Registry};
 
-use crate::error::optional;
-use crate::store::{ByteStream, Destination, Document, Source};
-use crate::{MirrorError, Result};
+use super::error::optional;
+use super::store::{ByteStream, Destination, Document, Source};
+use super::{ContentError, Result};
 
 const TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -55,14 +55,6 @@ impl Local {
         }
     }
 
-    /// Returns the text that identifies this cluster to other registries.
-    pub(crate) fn fingerprint(&self) -> Result<String> {
-        let cluster = self.look(query::cluster)?;
-        let cluster =
-            cluster.ok_or_else(|| MirrorError::unavailable("the cluster is not formed"))?;
-        Ok(crate::headers::fingerprint(&cluster.cluster_id))
-    }
-
     fn caller(&self) -> Caller {
         Caller {
             subject: self.subject.clone(),
@@ -86,7 +78,7 @@ impl Local {
         let local = self.clone();
         runtime::blocking(move || local.look(query))
             .await
-            .map_err(MirrorError::unavailable)?
+            .map_err(ContentError::unavailable)?
     }
 
     /// Waits until this node has applied all committed entries, so that subsequent reads are linearizable.
@@ -122,7 +114,7 @@ impl Local {
     }
 
     /// Returns a log index at which the repository has the blob, or `None` if it does not have it.
-    pub(crate) async fn has_blob(
+    pub async fn has_blob(
         &self,
         repository: &RepositoryName,
         digest: &Digest,
@@ -131,12 +123,12 @@ impl Local {
             .registry
             .blob_info(&self.caller(), repository, digest)
             .await;
-        Ok(optional(found.map_err(MirrorError::from))?.map(|seen| seen.revision))
+        Ok(optional(found.map_err(ContentError::from))?.map(|seen| seen.revision))
     }
 
     /// Mounts a blob into `repository` and returns the log index. Returns `None` if the mount is rejected or the blob
     /// would not be readable.
-    pub(crate) async fn mount(
+    pub async fn mount(
         &self,
         from: Option<&RepositoryName>,
         repository: &RepositoryName,
@@ -153,7 +145,8 @@ impl Local {
         Ok(self.propose(Command::MountBlob(mount)).await?.ok())
     }
 
-    pub(crate) async fn store_blob(
+    /// Stores a blob if it matches its digest, and returns the log index.
+    pub async fn store_blob(
         &self,
         repository: &RepositoryName,
         digest: &Digest,
@@ -176,7 +169,7 @@ impl Local {
 #[async_trait]
 impl Source for Local {
     fn tag_time(&self, repository: &RepositoryName, tag: &Tag) -> Result<u64> {
-        self.look(|view| crate::age::unix_ms(view, repository, tag))
+        self.look(|view| super::age::unix_ms(view, repository, tag))
     }
 
     async fn is_cache(&self, repository: &RepositoryName) -> Result<bool> {
@@ -194,7 +187,7 @@ impl Source for Local {
         let tags = self
             .scan(move |view| query::tags(view, &name, None, usize::MAX))
             .await?;
-        tags.ok_or_else(|| MirrorError::NotFound(format!("the repository {repository}")))
+        tags.ok_or_else(|| ContentError::NotFound(format!("the repository {repository}")))
     }
 
     async fn resolve(&self, repository: &RepositoryName, reference: &Reference) -> Result<Digest> {
@@ -358,12 +351,12 @@ impl Local {
         match outcome {
             Ok(_) => Ok(()),
             Err(rejection @ (Rejection::TooFewCopies { .. } | Rejection::RequestTooOld)) => {
-                Err(MirrorError::unavailable(rejection))
+                Err(ContentError::unavailable(rejection))
             }
             Err(rejection @ (Rejection::Immutable { .. } | Rejection::QuotaExceeded { .. })) => {
-                Err(MirrorError::Denied(registry::error::describe(&rejection)))
+                Err(ContentError::Denied(crate::error::describe(&rejection)))
             }
-            Err(rejection) => Err(MirrorError::Invalid(rejection.to_string())),
+            Err(rejection) => Err(ContentError::Invalid(rejection.to_string())),
         }
     }
 }
