@@ -72,7 +72,7 @@ def test_a_late_receipt_costs_no_second_trip(source, key, export, name):
             far.registry.holds(f"{name}/app", sha256(layer), layer)
 
 
-def test_format_2_needs_a_receipt_or_the_flag(source, far, key, export, name):
+def test_patches_need_a_receipt_or_the_flag(source, far, key, export, name):
     old, new = releases()
     source.registry.image(f"{name}/app", "v1", [old])
     first = export("1.tar")["id"]

@@ -75,7 +75,7 @@ def test_a_delta_repeats_its_selection_or_names_what_it_adds(source, key, export
     assert f"did not have: {name}/secret\n" in run(*source.command(*delta, "--repos", f"{name}/*"), check=False).stderr
 
 
-@pytest.mark.parametrize("kind", ["full", "format 1", "format 2"])
+@pytest.mark.parametrize("kind", ["full", "delta", "patches"])
 def test_pruning_deletes_what_the_source_deleted_and_nothing_needs(source, far, export, name, kind):
     app, registry = f"{name}/app", source.registry
     gone = [artifacts.index(registry, app, "gone"), *registry.manifest(app, "gone").json()["manifests"]]
@@ -88,17 +88,14 @@ def test_pruning_deletes_what_the_source_deleted_and_nothing_needs(source, far, 
     artifacts.attach(far.registry, app, signed, "text/local")
     signatures = [registry.referrer_list(app, image["digest"])[0] for image in (signed, pinned)]
     delete(source, app, "untagged", *(one["digest"] for one in (*gone, pinned, *signatures)))
-    words = {"full": [], "format 1": ["--since", first], "format 2": ["--since", first, "--layer-deltas"]}[kind]
-    second = export("2", *words)["id"]
+    words = {"full": [], "delta": ["--since", first], "patches": ["--since", first, "--layer-deltas"]}[kind]
+    export("2", *words)
 
     assert far.admin("snapshot", "import", "2")["pruned_manifests"] == 0
     for words in (["--dry-run"], []):
         assert all(has(far, app, *gone))
-        assert far.admin("snapshot", "import", "2", "--prune", *words)["pruned_manifests"] == 3 + (kind != "format 1")
+        assert far.admin("snapshot", "import", "2", "--prune", *words)["pruned_manifests"] == 4
     assert has(far, app, *gone, untagged, pinned) == [0, 0, 0, 1, 1]
-    # It brings the deletion that format 1 could not.
-    export("3", "--since", second, "--layer-deltas")
-    far.admin("snapshot", "import", "3", "--prune")
     assert (has(far, app, *signatures), referrers(far, app, [signed])) == ([0, 1], [1])
     far.admin("tag", "restore", f"{app}:gone")
     assert all(has(far, app, *gone))

@@ -38,8 +38,7 @@ pub(crate) struct Arguments {
     tags: Vec<String>,
     #[command(flatten)]
     only: PlatformFlag,
-    /// Export exactly the images of this image set. The importing cluster serves them under their original names, and
-    /// needs version 0.4 or later.
+    /// Export exactly the images of this image set. The importing cluster serves them under their original names.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["repos", "tags", "platforms"])]
     imageset: Option<String>,
     /// Export only the changes since an earlier snapshot. Give that snapshot's ID, or the receipt file that its import
@@ -50,11 +49,10 @@ pub(crate) struct Arguments {
     /// without this option.
     #[arg(long, requires = "since", conflicts_with_all = ["repos", "tags", "platforms", "imageset"])]
     same_selection: bool,
-    /// Send changed layers as patches, even if no receipt confirms that the importing cluster supports patches. The
-    /// importing cluster needs version 0.3 or later.
+    /// Send changed layers as patches, even if --since names an ID instead of a receipt.
     #[arg(long, conflicts_with = "no_layer_deltas")]
     layer_deltas: bool,
-    /// Send whole layers instead of patches, in the format that version 0.2 reads.
+    /// Send whole layers instead of patches.
     #[arg(long)]
     no_layer_deltas: bool,
     /// Split the tar into PATH.001, PATH.002, ... of at most this size, such as 4GB.
@@ -89,7 +87,7 @@ async fn request(
     arguments: &Arguments,
 ) -> Result<ExportRequest, CommandError> {
     let receipt = receipt(arguments.since.as_deref())?;
-    let is_newest = arguments.layer_deltas
+    let wants_patches = arguments.layer_deltas
         || (receipt.reads_format >= NEWEST_FORMAT && !arguments.no_layer_deltas);
     let mut request = ExportRequest {
         repositories: arguments.repos.clone(),
@@ -101,7 +99,7 @@ async fn request(
         ignore_residency: arguments.ignore_residency,
         is_encrypted: !arguments.recipient.is_empty(),
         dry_run: arguments.dry_run,
-        max_format: if is_newest { NEWEST_FORMAT } else { FORMAT },
+        max_format: if wants_patches { NEWEST_FORMAT } else { FORMAT },
     };
     if arguments.same_selection || (!request.base.is_empty() && request.imageset.is_empty()) {
         let exported = super::list::fetch(endpoints).await?.exported;

@@ -26,7 +26,6 @@ pub(super) struct Notes {
     pub(super) incomplete: Vec<String>,
     added: Vec<String>,
     lacking_platforms: Vec<String>,
-    unsent_removals: Vec<String>,
     cached: Vec<String>,
     /// The patterns that matched no image, each prefixed with its flag (`--repos` or `--tags`).
     unmatched: Vec<String>,
@@ -54,12 +53,6 @@ impl Notes {
                 &self.lacking_platforms,
                 "the source lacks some of the selected platforms in these repositories",
             ),
-            (
-                &self.unsent_removals,
-                "deletions of referrers and untagged manifests are exported only with \
-                 --layer-deltas or a receipt from version 0.3 or later. At the destination, these \
-                 manifests stay in",
-            ),
         ];
         let line = |(names, topic): (&Vec<String>, &str)| {
             let (shown, rest) = names.split_at(names.len().min(NAMES_SHOWN));
@@ -82,7 +75,6 @@ pub(super) struct Cut<'a> {
     /// The images to export, by repository, if an image set is exported.
     images: Option<BTreeMap<&'a RepositoryName, Vec<&'a SetImage>>>,
     platforms: &'a Platforms,
-    reads_format_2: bool,
     notes: Notes,
     blocks: Blocked,
     base: &'a State,
@@ -115,7 +107,6 @@ impl<'a> Cut<'a> {
         inventory: &mut Inventory,
         base: &State,
         platforms: &Platforms,
-        reads_format_2: bool,
     ) -> Result<(State, Notes)> {
         let missing = inventory.resent.iter().copied().collect();
         let mut names: BTreeSet<RepositoryName> = base.repositories.keys().cloned().collect();
@@ -132,7 +123,6 @@ impl<'a> Cut<'a> {
             unmatched: inventory.selection.clone(),
             images,
             platforms,
-            reads_format_2,
             notes: Notes::default(),
             blocks: Blocked::load(view)?,
             base,
@@ -204,14 +194,9 @@ impl<'a> Cut<'a> {
         self.extend_missing(&name, before, &selected)?;
         let mut changes = Repository::new(name.clone());
         let kept = self.compare_tags(before, &selected, &mut changes)?;
-        let untagged = removals::untagged(self.view, &changes, &selected)?;
         let repeated = self.children_of_sparse(before, &selected, &changes);
         for digest in &selected.order {
-            // In snapshot format 1, deleting an image's last tag also prunes the image at the destination. If the image
-            // should be kept, the snapshot must list its manifest again.
-            let is_known = before.has(digest)
-                && !repeated.contains(digest)
-                && (self.reads_format_2 || !untagged.contains(digest));
+            let is_known = before.has(digest) && !repeated.contains(digest);
             changes
                 .manifests
                 .extend(self.manifest(digest, is_known, &selected)?);
@@ -228,17 +213,10 @@ impl<'a> Cut<'a> {
         };
         self.keep(&name, before, kept, &mut after)?;
         let removed = removals::track(self.view, &changes, before, &mut after)?;
-        if is_selected && self.reads_format_2 {
+        if is_selected {
             changes.removed =
                 Some(removed).filter(|removed| !removed.is_empty() || !changes.deleted.is_empty());
         } else {
-            if is_selected
-                && removed
-                    .iter()
-                    .any(|digest| before.manifests.contains(digest) && !untagged.contains(digest))
-            {
-                self.notes.unsent_removals.push(name.to_string());
-            }
             after.former.extend(removed);
         }
         if !after.manifests.is_empty() || !after.tags.is_empty() || !after.former.is_empty() {
@@ -413,7 +391,7 @@ impl<'a> Cut<'a> {
         Ok(Some(ManifestEntry {
             digest: *digest,
             media_type: record.media_type.clone(),
-            repair: is_known && !is_missing && self.reads_format_2,
+            repair: is_known && !is_missing,
             sparse: references
                 .manifests
                 .iter()

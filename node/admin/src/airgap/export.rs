@@ -45,8 +45,7 @@ pub struct ExportOptions {
     pub dry_run: bool,
     /// The platforms to export from each multi-platform index.
     pub platforms: Platforms,
-    /// The newest snapshot format that the destination can read. The value 0 selects format 1 and also turns off
-    /// `ExportPart::Notes`.
+    /// From 2 on, the notes offer base layers for patches. The value 0 turns off `ExportPart::Notes`.
     pub max_format: u32,
 }
 
@@ -260,18 +259,15 @@ fn compute(
         platforms = Platforms::parse(&set.platforms).unwrap_or_default();
         inventory.imageset = Some(set);
     }
-    let (mut base, is_newest) = (
-        base.unwrap_or_default(),
-        options.max_format >= NEWEST_FORMAT,
-    );
+    let allows_patches = options.max_format >= NEWEST_FORMAT;
+    let mut base = base.unwrap_or_default();
     base.once_missing.extend(
         options
             .missing
             .iter()
             .filter(|blob| base.blobs.remove(blob)),
     );
-    let reads_format_2 = is_newest || inventory.imageset.is_some();
-    let (state, remarks) = Cut::run(view, &mut inventory, &base, &platforms, reads_format_2)?;
+    let (state, remarks) = Cut::run(view, &mut inventory, &base, &platforms)?;
     if inventory.base.is_none() && inventory.repositories.is_empty() {
         let mut causes = vec!["the selection has no image to export".to_owned()];
         causes.extend(notes.warnings.into_iter().chain(remarks.warnings()));
@@ -294,7 +290,7 @@ fn compute(
             notes.upstreams.extend(registry);
         }
     }
-    if is_newest {
+    if allows_patches {
         notes.layers = bases::find(view, &inventory, &base)?;
     }
     Ok((inventory, state, notes))

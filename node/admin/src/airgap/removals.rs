@@ -1,39 +1,12 @@
 //! The manifests that the source has deleted since a delta's base.
 
-use std::collections::BTreeSet;
-
 use airgap::Repository;
 use metadata::query;
 use metadata::view::MetadataView;
 use oci::Digest;
 
-use super::select::Selected;
 use super::state::Held;
 use crate::Result;
-
-/// Returns the manifests that lost their last selected tag. Their child manifests are included if this cluster still
-/// knows them.
-pub(super) fn untagged(
-    view: &dyn MetadataView,
-    changes: &Repository,
-    selected: &Selected,
-) -> Result<BTreeSet<Digest>> {
-    let tagged = BTreeSet::from_iter(selected.tags.values());
-    let (mut pending, mut found) = (
-        Vec::from_iter(changes.deleted.iter().map(|tag| tag.from)),
-        BTreeSet::new(),
-    );
-    while let Some(digest) = pending.pop() {
-        if !tagged.contains(&digest) && found.insert(digest) {
-            pending.extend(
-                query::references(view, &changes.name, &digest)?
-                    .unwrap_or_default()
-                    .manifests,
-            );
-        }
-    }
-    Ok(found)
-}
 
 /// Returns the manifests that were sent to the destination earlier and have since been deleted at the source. Manifests
 /// that still exist but are no longer selected are recorded in `after`, because a later delta may have to remove them.
