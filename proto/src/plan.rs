@@ -15,7 +15,12 @@ const ACTIONS: [(&str, &str, &str, &str); 11] = [
     ),
     ("delete-tag", "deletes", "tag", ""),
     ("delete-image", "deletes", "manifest", ""),
-    ("expire", "lets retention delete", "tag", " at its next run"),
+    (
+        "expire",
+        "lets retention delete",
+        "tag or untagged image",
+        " at its next run",
+    ),
     ("unprotect", "makes", "tag", " mutable"),
     ("move-tag", "moves", "tag", ""),
     ("create-tag", "creates", "tag", ""),
@@ -44,10 +49,11 @@ impl Plan {
     /// Returns a one-line summary, such as "changes 1 resource, refuses pulls of 2 tags".
     pub fn summary(&self) -> String {
         let phrase = |verb: &str, count: u64, noun: &str, rest: &str| {
-            format!(
-                "{verb} {count} {noun}{}{rest}",
-                if count == 1 { "" } else { "s" }
-            )
+            if count == 1 {
+                format!("{verb} 1 {noun}{rest}")
+            } else {
+                format!("{verb} {count} {}s{rest}", noun.replace(" or ", "s or "))
+            }
         };
         let changed = (self.changed > 0).then(|| phrase("changes", self.changed, "resource", ""));
         let effects = ACTIONS.iter().filter_map(|(action, verb, noun, rest)| {

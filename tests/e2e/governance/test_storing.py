@@ -31,6 +31,7 @@ def test_an_immutable_tag_holds_on_every_way(cluster, name):
     assert "is immutable" in docker_push(f"{node.host}/{app}:v1", {}).stderr
     assert "immutable" in refused(node, "tag", "delete", app, "v1")
     assert "immutable" in refused(node, "repo", "delete", app)
+    assert "immutable" in refused(node, "manifest", "delete", f"{app}@{child.digest}", "--yes")
     assert digest_of(registry, app, "latest") == other.digest
     revision = next(one for one in admin(node, "tag", "history", app, "v1") if one["digest"] == old.digest)["revision"]
     assert "immutable" in refused(node, "tag", "restore", app, "v1", "--revision", revision)
@@ -39,6 +40,11 @@ def test_an_immutable_tag_holds_on_every_way(cluster, name):
     registry.push_manifest(app, "latest", old.body)
     admin(node, "immutable", "remove", f"{name}/*", "v*")
     expect(registry.manifest(app, "v1", "DELETE"), 202)
+
+
+def test_a_tag_is_not_restored_to_a_future_revision(cluster, name):
+    cluster.registry().image(name, "v1")
+    assert "does not exist yet" in refused(cluster.nodes[0], "tag", "restore", name, "v1", "--revision", 1 << 40)
 
 
 def test_a_quota_is_exact_under_concurrent_pushes(cluster, name):

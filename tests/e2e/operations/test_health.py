@@ -105,6 +105,16 @@ def test_paused_garbage_collection_is_a_warning():
         assert admin(node, "health")["warnings"] == []
 
 
+def test_explain_does_not_count_down_while_collection_is_paused():
+    untagged = 'untagged = [{ pattern = "*", min_age_ms = 3600000, pulled_within_ms = 0 }]'
+    with Cluster(1, settings=f"[gc]\n{untagged}\n") as cluster:
+        (node,) = cluster.nodes
+        image = f"app@{cluster.registry().image('app').digest}"
+        assert "will delete this untagged manifest in" in attempt(node, "explain", image).stdout
+        admin(node, "gc", "pause", "--reason", "audit")
+        assert "garbage collection is paused" in attempt(node, "explain", image).stdout
+
+
 def test_a_setting_that_differs_between_nodes_is_a_warning():
     with Cluster(2, start=False) as cluster:
         cluster.nodes[1].environment["ARGOSY__HTTP__PREFIX"] = "/images"

@@ -203,7 +203,7 @@ pub(super) fn print(
             .collect();
         return Err(refused(format!(
             "no tag was changed: {} with changes made here ({}); list them with --dry-run, then choose \
-             --on-conflict skip or overwrite",
+             --on-conflict skip or overwrite (an immutable tag is never overwritten)",
             plural(report.conflicts, "tag conflicts", "tags conflict"),
             names.join(", ")
         )));
@@ -257,7 +257,7 @@ impl Report<'_> {
         if status == ImportStatus::Conflicts {
             println!(
                 "the import needs --on-conflict skip or overwrite, because it conflicts with \
-                 changes made in this cluster"
+                 changes made in this cluster (an immutable tag is never overwritten)"
             );
         }
     }

@@ -9,6 +9,7 @@ use metadata::command::{
 };
 use metadata::ids::LogIndex;
 use metadata::imageset;
+use metadata::keep::{Deleter, Reason, Reasons};
 use metadata::policy::{self, Immutables};
 use metadata::query::{self, browse};
 use metadata::resource::Invalid;
@@ -271,9 +272,15 @@ fn delete_image(trial: &mut Trial<'_>, root: Digest) -> Result<DeleteManifestRep
         .pop()
         .filter(|_| record.is_some())
     {
+        let reasons = Reasons::of(&trial.state, name)?;
+        let advice = match reasons.protecting_manifest(index, Deleter::Person)? {
+            Some(Reason::Immutable { tag, .. }) => {
+                format!("that index cannot be deleted either, because the tag {tag} is immutable")
+            }
+            _ => "delete that index instead".to_owned(),
+        };
         return Err(AdminError::Precondition(format!(
-            "cannot delete this manifest, because the index {name}@{index} lists it; delete that \
-             index instead"
+            "cannot delete this manifest, because the index {name}@{index} lists it; {advice}"
         )));
     }
     let tags = browse::tags_of(&trial.state, name, &root, usize::MAX)?;

@@ -4,6 +4,7 @@ use metadata::command::{Command, RestoreManifest, RestoreTag};
 use metadata::ids::LogIndex;
 use metadata::query;
 use metadata::response::Response;
+use metadata::view::MetadataView as _;
 use oci::{Digest, RepositoryName, Tag};
 use proto::admin::{DeletedManifest, DeletedManifestsReply, RestoreTagReply};
 use serde::Serialize;
@@ -149,7 +150,12 @@ fn restore_tag(
     tag: &Tag,
     revision: Option<LogIndex>,
 ) -> Result<RestoreTagReply> {
-    let name = trial.name;
+    let (name, newest) = (trial.name, trial.state.applied());
+    if let Some(revision) = revision.filter(|revision| *revision > newest) {
+        return Err(AdminError::Precondition(format!(
+            "revision {revision} does not exist yet; the newest is {newest}"
+        )));
+    }
     let at = revision
         .map(|revision| format!(" at revision {revision}"))
         .unwrap_or_default();

@@ -68,8 +68,8 @@ pub(super) fn warnings(view: &dyn MetadataView, now_ms: u64) -> Result<Vec<Strin
     let others = expiring.get(TOKENS_NAMED).map(|_| {
         let more = input::plural(
             expiring.len() - TOKENS_NAMED,
-            "more token expires",
-            "more tokens expire",
+            "more token has expired, or expires",
+            "more tokens have expired, or expire",
         );
         format!("{more} within two weeks; see `clusterctl token list`")
     });

@@ -233,6 +233,7 @@ async fn a_confirmed_plan_is_held_once_anything_in_it_differs_also_beyond_its_li
         ),
         (140, 100, 40)
     );
+    assert!(forecast.summary().contains("140 tags or untagged images"));
     assert_eq!(
         services
             .save("retention = [{repositories='app', keep_last=10}]")

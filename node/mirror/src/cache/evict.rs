@@ -232,11 +232,11 @@ impl Cache {
     }
 
     /// Evicts an upstream's cached manifests, except those that are immutable or were also imported. Returns how many
-    /// manifests were cached before the purge.
+    /// manifests no longer count as cached.
     pub async fn purge(&self, upstream: &str) -> Result<usize> {
         let mut items = self.items(upstream, 0).await?;
-        let count = items.len();
         items.retain(|item| !matches!(item.protection, Some(Reason::Immutable { .. })));
+        let count = items.len();
         for record in self.local.look(|view| take_imported(view, &mut items))? {
             let forget = resource::delete::<Cached>(&record.name, Some(record.revision));
             drop(self.local.propose(forget).await?);

@@ -62,18 +62,21 @@ impl Needs {
     /// bytes.
     pub(super) fn require(&self, rooms: &BTreeMap<u64, u64>) -> Result<(), CommandError> {
         let sets = self.by_nodes.keys();
-        let shortages = sets.map(|nodes| (self.lacking_bytes(nodes, rooms), nodes.len()));
-        match shortages.max() {
-            Some((lacking_bytes @ 1.., nodes)) => Err(CommandError::Refused(format!(
-                "nothing was copied, because the blobs ({}) and their replicas do not fit on the {} \
-                 that may store them: {} more free space is needed. Join all nodes first, or choose \
-                 repositories with --repos",
-                output::size(self.bytes),
-                counted(nodes, "reachable node"),
-                output::size(lacking_bytes)
-            ))),
-            _ => Ok(()),
-        }
+        let shortages = sets.map(|nodes| (self.lacking_bytes(nodes, rooms), nodes.len(), nodes));
+        let Some((lacking_bytes @ 1.., count, nodes)) = shortages.max() else {
+            return Ok(());
+        };
+        let room_of = |node: &u64| (rooms.get(node).copied().unwrap_or(0), *node);
+        let (least_bytes, fullest) = nodes.iter().map(room_of).min().unwrap_or_default();
+        Err(CommandError::Refused(format!(
+            "nothing was copied, because the blobs ({}) and their replicas do not fit on the {} \
+             that may store them: {} more free space is needed, and node {fullest} has the least \
+             ({}). Join all nodes first, or choose repositories with --repos",
+            output::size(self.bytes),
+            counted(count, "reachable node"),
+            output::size(lacking_bytes),
+            output::size(least_bytes)
+        )))
     }
 }
 
@@ -125,5 +128,19 @@ mod tests {
             let rooms = (1..).zip(rooms).collect();
             assert_eq!(needs.require(&rooms).is_ok(), fits, "{what}");
         }
+    }
+
+    #[test]
+    fn a_refusal_names_the_fullest_node_that_may_store_the_blobs() {
+        let mut needs = Needs::default();
+        needs.add(&PlannedBlob {
+            size_bytes: 60,
+            nodes: vec![1, 2],
+            copies: 2,
+            ..PlannedBlob::default()
+        });
+        let refusal = needs.require(&[(1, 60), (2, 50), (3, 0)].into());
+        let text = refusal.unwrap_err().to_string();
+        assert!(text.contains("node 2 has the least"), "{text}");
     }
 }

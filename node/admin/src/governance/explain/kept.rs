@@ -210,7 +210,13 @@ impl Governance {
             Some(record.unneeded_since?.plus_ms(lifetime_ms))
         });
         let (now, _) = query::time(view)?;
+        let is_paused = query::gc(view)?.paused.is_some();
         Ok(due.map(|due| {
+            if is_paused {
+                return "garbage collection is paused, and will delete this untagged manifest \
+                        once it is resumed and the manifest is old enough"
+                    .to_owned();
+            }
             let minutes = due.0.saturating_sub(now.0).div_ceil(60_000);
             let left = input::duration_in_words(minutes.saturating_mul(60_000));
             format!("garbage collection will delete this untagged manifest in {left}")

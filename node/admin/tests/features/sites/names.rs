@@ -318,6 +318,19 @@ async fn an_imported_image_outlasts_the_upstream_that_had_cached_it() {
 }
 
 #[tokio::test]
+async fn an_upstream_is_removed_only_once_although_an_immutable_image_stays() {
+    let mut sites = Sites::start(Some("hub")).await;
+    sites.publish(NGINX, "1.27");
+    sites.cache_first("nginx:1.27").await;
+    let rule = json!({ "repositories": "hub/*", "tags": "*" });
+    sites.far.configure("immutable", rule).await;
+    let remotes = sites.far.remotes();
+    remotes.remove_upstream(OPERATOR, "hub").await.unwrap();
+    let again = remotes.remove_upstream(OPERATOR, "hub").await;
+    std::assert_matches!(again, Err(admin::AdminError::NotFound(_)));
+}
+
+#[tokio::test]
 async fn a_verdict_agrees_with_a_pull_once_a_cached_signature_is_withdrawn() {
     let mut sites = Sites::start(Some("hub")).await;
     let image = sites.publish(NGINX, "1.27");
