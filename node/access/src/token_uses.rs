@@ -96,8 +96,11 @@ impl Access {
     /// Removes token uses from the pending list after they have been written to the replicated state.
     pub fn settle_token_uses(&self, recorded: &[(String, u64)]) {
         let mut uses = self.token_uses.lock();
-        for (id, _) in recorded {
-            uses.remove(id);
+        for (id, unix_ms) in recorded {
+            // A use that was noted during the write stays pending.
+            if uses.get(id) == Some(unix_ms) {
+                uses.remove(id);
+            }
         }
     }
 }

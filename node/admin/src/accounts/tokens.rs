@@ -449,10 +449,6 @@ impl Admin {
     }
 
     async fn record_pending_uses(&self) -> Result<()> {
-        // A lost quorum is reported elsewhere, and the logins stay in memory until it is back.
-        if self.log.has_quorum() {
-            self.record_pending_logins().await?;
-        }
         let uses = self.access.pending_token_uses(USES_AT_ONCE);
         let change = self.look(|view| plan_uses(view, &uses))?;
         if !change.puts.is_empty() {
@@ -463,6 +459,10 @@ impl Admin {
             };
         }
         self.access.settle_token_uses(&uses);
+        // A lost quorum is reported elsewhere, and the logins stay in memory until it is back.
+        if self.log.has_quorum() {
+            self.record_pending_logins().await?;
+        }
         Ok(())
     }
 }

@@ -235,3 +235,15 @@ async fn a_long_lived_token_in_use_warns_two_weeks_ahead_and_after_its_end() {
         assert!(is_right, "{lifetime} {used_after} {later}: {said:?}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_use_during_the_write_of_an_earlier_one_stays_pending() {
+    let (_fixture, admin, token) = with_token(Duration::ZERO).await;
+    log_in(&admin, &token).await.unwrap();
+    let uses = admin.access.pending_token_uses(1);
+    let (id, unix_ms) = uses[0].clone();
+    admin.access.settle_token_uses(&[(id, unix_ms - 1)]);
+    assert_eq!(admin.access.pending_token_uses(1), uses);
+    admin.access.settle_token_uses(&uses);
+    assert!(admin.access.pending_token_uses(1).is_empty());
+}
