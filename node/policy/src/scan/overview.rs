@@ -12,7 +12,7 @@ use oci::{Digest, RepositoryName, Tag};
 use proto::admin::{ScanOverview, ScannedImage, SeverityCounts, TeamFindings, VulnerabilityGroup};
 use proto::resource::{Finding, ScanResult};
 
-use super::results::result;
+use super::results::{result, scanned_digests};
 use super::severity_name;
 
 const PAGE: usize = 50;
@@ -20,6 +20,8 @@ const RANKED_MAX: usize = 10_000;
 const TEAMS_MAX: usize = 1000;
 /// The number of packages and of teams that are named for one vulnerability.
 const NAMED_MAX: usize = 5;
+/// For this many repositories, one pass over all results costs less than a failed lookup for each unscanned image.
+const MANY_REPOSITORIES: usize = 1000;
 
 /// Converts a list of counts, indexed by severity, to [`SeverityCounts`].
 pub fn severity_counts(counts: &[u64]) -> SeverityCounts {
@@ -116,10 +118,11 @@ impl Tally {
         &mut self,
         view: &dyn MetadataView,
         name: &RepositoryName,
+        digests: Vec<Digest>,
         team: impl FnOnce() -> String,
     ) -> Result<(), ViewError> {
         let mut images = BTreeMap::<Digest, Vec<(Reverse<i32>, usize)>>::new();
-        for digest in query::manifest_digests(view, name, None)? {
+        for digest in digests {
             let result = result(view, name, &digest)?;
             if result == ScanResult::default() {
                 continue;
@@ -217,12 +220,17 @@ impl Overview {
         team_of: impl Fn(&RepositoryName) -> String,
     ) -> Result<Overview, ViewError> {
         let mut tally = Tally::default();
-        if !resource::list::<ScanResults>(view, "", None, 1)?.is_empty() {
-            for name in query::matching_repositories(view, within, None, usize::MAX)? {
-                if is_wanted(&name) {
-                    tally.add(view, &name, || team_of(&name))?;
-                }
-            }
+        if resource::list::<ScanResults>(view, "", None, 1)?.is_empty() {
+            return Ok(tally.finish());
+        }
+        let mut names = query::matching_repositories(view, within, None, usize::MAX)?;
+        names.retain(is_wanted);
+        let scanned = (names.len() >= MANY_REPOSITORIES).then(|| scanned_digests(view));
+        let scanned = scanned.transpose()?;
+        for name in names {
+            let mut digests = query::manifest_digests(view, &name, None)?;
+            digests.retain(|digest| scanned.as_ref().is_none_or(|all| all.contains(digest)));
+            tally.add(view, &name, digests, || team_of(&name))?;
         }
         Ok(tally.finish())
     }
@@ -342,6 +350,31 @@ mod tests {
                 ("blog", 1, severity_counts(&[0, 1]))
             ]
         );
+    }
+
+    #[test]
+    fn many_repositories_share_a_result_without_a_lookup_for_each_unscanned_image() {
+        let mut images = Images::new("app");
+        let result = ScanResult {
+            scanned_unix_ms: 1,
+            ..ScanResult::default()
+        };
+        let name = image_name(&images.name, &Images::digest("own 0"));
+        images.push(images.image("own 0", &[], &[]));
+        images.apply(resource::put::<ScanResults>(&name, result, None).unwrap());
+        for number in 0..MANY_REPOSITORIES {
+            images.name = RepositoryName::parse(&format!("app{number}")).unwrap();
+            images.push(images.image(&format!("own {number}"), &[], &[]));
+        }
+        let view = images.log.snapshot();
+        let [all, fewer] = ["*", "app1*"].map(|pattern| {
+            let view = Counted::new(&view);
+            (overview(&view, pattern, 0, true).clean, view.reads())
+        });
+        assert_eq!((all.0, fewer.0), (2, 0));
+        // The second pattern matches 111 repositories.
+        let [each_of_all, each_of_fewer] = [all.1 / 1001, fewer.1 / 111];
+        assert!(each_of_all < each_of_fewer, "{all:?} {fewer:?}");
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! Until an image has been scanned in its own repository, it borrows the result for the same digest from another
 //! repository, so that a promoted image can be pulled immediately.
 
+use std::collections::HashSet;
 use std::ops::ControlFlow;
 
 use metadata::command::{ChangeResources, Command};
@@ -167,6 +168,13 @@ pub fn counts_of(
     digest: &Digest,
 ) -> Result<Option<Stored<ScanCounts>>, ViewError> {
     own_or_borrowed::<Counts>(view, name, digest)
+}
+
+/// Returns the digests that have a scan result in any repository.
+pub(super) fn scanned_digests(view: &dyn MetadataView) -> Read<HashSet<Digest>> {
+    let digest_of = |result: Stored<ScanCounts>| Some(parse_image_name(&result.name)?.1);
+    let digests = resource::select::<Counts, _>(view, None, usize::MAX, digest_of)?;
+    Ok(HashSet::from_iter(digests))
 }
 
 /// Calls `visit` for each stored image whose digest was scanned in any repository, if `is_wanted` accepts one of the
