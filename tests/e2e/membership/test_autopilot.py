@@ -157,8 +157,11 @@ def test_a_last_copy_on_a_wiped_disk_is_reported_and_filled(fleet, tmp_path):
     first.admin("autopilot", "enable")
     first.says("have no reachable copy", "autopilot", "status")
     holder.says("image app:0 needs unavailable blobs", "health")
+    holder.says("autopilot: ", "health")
     assert holder.admin(*fill)["restored_blobs"] == 2
     first.wait_members({1, 2, 3}, (5,))
+    for finding in ("unavailable blobs", "autopilot: "):
+        wait_for(lambda text=finding: text not in holder.attempt("health").stdout, f"the end of '{finding}'", 60)
     assert fleet.pull_all(holder)
     assert first.attempt("audit", "list").stdout.count("mark node 4 down") == 1
 

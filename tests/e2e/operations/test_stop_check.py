@@ -82,8 +82,10 @@ def test_a_node_that_bridges_a_cut_link_may_not_stop():
         assert refusal(third, 60) == ""
         network.cut_link(first, second)
         wait_for(lambda: "loses quorum if node 3 stops" in refusal(third), "the check knows of the link", 30)
+        wait_for(lambda: "cannot reach each other" in attempt(third, "health").stdout, "a warning", 30)
         network.heal()
         assert refusal(third, 120) == ""
+        wait_for(lambda: "cannot reach each other" not in attempt(third, "health").stdout, "no warning", 30)
 
 
 def test_one_copy_by_choice_fails_at_once():

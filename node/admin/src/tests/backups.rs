@@ -122,6 +122,11 @@ impl Daily {
         self.has_problem("overdue").await
     }
 
+    async fn has_failed_job(&self) -> bool {
+        let findings = self.admin.findings(&self.fixture.registry()).await.unwrap();
+        findings.jobs.iter().any(|job| job.failures > 0)
+    }
+
     async fn has_problem(&self, text: &str) -> bool {
         let findings = self.admin.findings(&self.fixture.registry()).await.unwrap();
         findings
@@ -148,11 +153,13 @@ async fn nothing_is_pruned_until_a_backup_has_verified() {
     assert_eq!(daily.after(Duration::ZERO).await, "create verify");
     let status = daily.admin.backup_schedule(OPERATOR).await.unwrap();
     assert_eq!(status.progress.unwrap().error, "the store is broken");
+    assert!(daily.has_failed_job().await);
     *daily.runner.failing.lock().unwrap() = "";
     daily.fixture.jump(DAY);
     // The back-off is random, and can be nearly three minutes by now.
     daily.fixture.pass(180).await;
     assert_eq!(daily.after(Duration::ZERO).await, "create verify delete");
+    assert!(!daily.has_failed_job().await);
 }
 
 #[tokio::test(start_paused = true)]
