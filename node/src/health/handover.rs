@@ -166,7 +166,7 @@ impl Turn {
     /// Returns true if this pod can rely on `node` to keep running.
     ///
     /// Of two terminating pods, the one with the higher node ID stops first, and relies on the other to wait. That is only
-    /// safe once the other pod has seen the announcement, and has reported afterwards that it is still waiting.
+    /// safe once the other pod knows that this one is terminating, and has since reported that it is still waiting.
     fn stays(&self, node: NodeId) -> bool {
         self.rule.survey.reports.get(&node).is_some_and(|report| {
             let waits_for_me = report.causes.contains(&Cause::Terminating)

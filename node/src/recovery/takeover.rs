@@ -154,7 +154,7 @@ async fn await_bucket(
     }
 }
 
-/// Sets the webhooks up again whenever they change, and once the last holder has reported its configuration.
+/// Sets the webhooks up again whenever they change. It also does so when the last holder has reported its configuration.
 async fn follow_webhooks(
     admin: Admin,
     wanted: Live<Vec<AddWebhookRequest>>,

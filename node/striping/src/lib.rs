@@ -21,7 +21,7 @@ pub use client::Striped;
 pub use link::Link;
 pub use server::StripeServer;
 
-/// Selects which body of a call may be spread over several connections.
+/// Selects whether a call's request or its response may be spread over several connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
     /// The request body, sent from the client to the server.

@@ -115,8 +115,8 @@ fn matched_length(prefix: &str, name: &str) -> Option<usize> {
 }
 
 impl Machine {
-    /// Reads the machine's `registries.conf` and its drop-in files. Fails with the path of the first file that cannot be
-    /// read, or if there is none.
+    /// Reads the machine's `registries.conf` and its drop-in files. Fails if one of these files cannot be read, or if
+    /// the machine has none of them. The error is the path of the unreadable or missing file.
     fn read(directory: &Path) -> Result<Machine, PathBuf> {
         let packaged = directory
             .ends_with("etc/containers")

@@ -200,7 +200,7 @@ impl Words<'_> {
             (None, _) => String::new(),
         };
         format!(
-            "manifest of {} bytes in {}: deleted {deletion}{}{subject}; purged {} ago (log index {}), cannot be restored",
+            "manifest of {} bytes in {}: deleted {deletion}{}{subject}; purged {} ago (log index {}), so it cannot be restored",
             purged.size_bytes,
             purged.repository,
             tagged(&purged.tags, purged.more_tags),
