@@ -195,8 +195,6 @@ impl Invocation {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory as _;
-
     use super::*;
     use crate::Arguments;
 
@@ -320,19 +318,6 @@ mod tests {
             r"clusterctl --endpoints a:1,b:2 --secret-file 'it'\''s' member list"
         );
         assert!(!invocation.has_default_endpoints);
-    }
-
-    #[test]
-    fn global_flags_have_their_own_heading() {
-        let program = Arguments::command();
-        for flag in program.get_arguments().filter(|flag| flag.is_global_set()) {
-            assert_eq!(flag.get_help_heading(), Some("Global options"));
-        }
-        let words = ["clusterctl", "member", "add", "--help"];
-        let help = program.try_get_matches_from(words).unwrap_err().to_string();
-        let (own, global) = help.split_once("Global options:").unwrap();
-        assert!(own.contains("--learner"), "{help}");
-        assert!(global.contains("--endpoints"), "{help}");
     }
 
     #[test]

@@ -2,12 +2,12 @@
 
 use clap::Subcommand;
 use proto::admin::maintenance_client::MaintenanceClient;
-use proto::admin::{AccessChange, MaintenanceRequest, MaintenanceStatus, StartMaintenanceRequest};
+use proto::admin::{MaintenanceRequest, MaintenanceStatus, StartMaintenanceRequest};
 use serde_json::json;
 
-use super::access;
+use super::access::report_with;
 use crate::client::{CommandError, Endpoints, request};
-use crate::output::{self, Format, printable};
+use crate::output::{Format, printable};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -37,12 +37,12 @@ pub(crate) async fn run(
             let done = format!("the registry is read-only until you run `{off}`");
             let effect =
                 "A client cannot push a manifest or delete anything through such a node either";
-            report(format, change.await?.get_ref(), &done, effect);
+            report_with(format, change.await?.get_ref(), &done, effect);
         }
         Command::Off => {
             let change = client.end(request(MaintenanceRequest {})).await?;
             let effect = "Such a node refuses pushes until it has applied the change";
-            report(format, change.get_ref(), "maintenance mode is off", effect);
+            report_with(format, change.get_ref(), "maintenance mode is off", effect);
         }
         Command::Status => {
             let status = client.status(request(MaintenanceRequest {})).await?;
@@ -50,21 +50,6 @@ pub(crate) async fn run(
         }
     }
     Ok(())
-}
-
-/// Prints the result of a change. `effect` says what the change means for a node that has not confirmed it.
-fn report(format: Format, change: &AccessChange, done: &str, effect: &str) {
-    for warning in &change.warnings {
-        output::remark("warning", warning);
-    }
-    if !change.unconfirmed_nodes.is_empty() {
-        let nodes = output::node_ids(change.unconfirmed_nodes.iter().copied());
-        output::remark(
-            "warning",
-            &format!("{nodes} did not confirm the change. {effect}"),
-        );
-    }
-    access::print(format, change, done);
 }
 
 fn print(format: Format, status: &MaintenanceStatus) {

@@ -22,13 +22,14 @@ mod text;
 mod toml;
 
 pub use duration::{
-    DurationError, doubtful_minutes, duration, duration_note, period, show_duration,
+    DurationError, doubtful_minutes, duration, duration_in_words, duration_note, period,
+    show_duration,
 };
 pub use host::is_loopback;
 pub use limits::{InputError, Limits};
 pub use members::{Members, members};
 pub use moment::{end_of, moment};
-pub use plural::{counted, duration_in_words, plural};
+pub use plural::{counted, plural};
 pub use print::{printable, printable_lines, without_password};
 pub use rate::bytes_per_second;
 pub use scrub::{scrubbed, without_logins};

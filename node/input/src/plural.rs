@@ -1,4 +1,4 @@
-//! Formats counts and durations with singular or plural nouns.
+//! Formats counts with singular or plural nouns.
 
 use std::fmt::Display;
 
@@ -23,22 +23,6 @@ pub fn plural(count: impl Display, one: &str, many: &str) -> String {
     format!("{count} {}", if count == "1" { one } else { many })
 }
 
-/// Formats a duration for an explanation, such as "14 days" or "1 hour 30 minutes". It is rounded up to whole seconds.
-pub fn duration_in_words(ms: u64) -> String {
-    let mut seconds = ms.div_ceil(1000);
-    let mut parts = Vec::new();
-    for (unit, length) in [("day", 86_400), ("hour", 3600), ("minute", 60)] {
-        if seconds >= length {
-            parts.push(counted(seconds / length, unit));
-            seconds %= length;
-        }
-    }
-    if seconds > 0 || parts.is_empty() {
-        parts.push(counted(seconds, "second"));
-    }
-    parts.join(" ")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -57,20 +41,5 @@ mod tests {
                 "0 patches"
             ]
         );
-    }
-
-    #[test]
-    fn durations_round_up_and_omit_empty_units() {
-        for (ms, words) in [
-            (0, "0 seconds"),
-            (1, "1 second"),
-            (1000, "1 second"),
-            (59_001, "1 minute"),
-            (5_400_000, "1 hour 30 minutes"),
-            (86_402_000, "1 day 2 seconds"),
-            (14 * 86_400_000, "14 days"),
-        ] {
-            assert_eq!(duration_in_words(ms), words, "{ms} ms");
-        }
     }
 }

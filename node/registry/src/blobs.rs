@@ -319,21 +319,16 @@ impl Registry {
         let mut present = seen.present(holders);
         // A holder whose disk hangs counts as absent, so that a push stores the blob again. That only helps if another
         // holder works. Otherwise the blob stays known, because a frozen disk still serves reads.
-        if present.iter().any(|node| self.is_stalled(*node)) {
-            let works = |node| self.reaches(node) && !self.is_stalled(node);
+        if present
+            .iter()
+            .any(|node| self.replication.is_stalled(*node))
+        {
+            let works = |node| self.reaches(node) && !self.replication.is_stalled(node);
             if Topology::load(view)?.up().into_iter().any(works) {
-                present.retain(|node| !self.is_stalled(*node));
+                present.retain(|node| !self.replication.is_stalled(*node));
             }
         }
         Ok(present)
-    }
-
-    pub(crate) fn is_stalled(&self, node: NodeId) -> bool {
-        if node == self.log.node_id() {
-            self.blobs.stalled_directory().is_some()
-        } else {
-            self.replication.is_stalled(node)
-        }
     }
 
     /// Without a present holder, a blob is as good as unknown to a client that could send it.

@@ -195,8 +195,11 @@ impl Replication {
         self.peers.contact(node)?.obstacles()
     }
 
-    /// Returns true if another node reports that its blob disk hangs.
+    /// Returns true if the node's blob disk hangs. For another node, this relies on that node's last report.
     pub fn is_stalled(&self, node: NodeId) -> bool {
+        if node == self.log.node_id() {
+            return self.blobs.stalled_directory().is_some();
+        }
         self.obstacles_of(node)
             .is_some_and(|report| report.of_pushes.contains(&Cause::BlobDiskStalled))
     }

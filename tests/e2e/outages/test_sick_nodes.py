@@ -1,7 +1,6 @@
 """Nodes that are alive but cannot work, behind the manual's HAProxy, while docker and crane push and pull."""
 
 import contextlib
-import json
 import random
 import secrets
 import socket
@@ -18,6 +17,7 @@ from harness.engine import isolated_machine
 from harness.fleet import Fleet
 from harness.images import tar_of
 from harness.remotes import object_store, tap
+from harness.world import health
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(1200)]
 
@@ -84,9 +84,6 @@ class Site:
 
     def docker_round_trip(self):
         self.machine.docker_round_trip(f"{self.host}/docker:{secrets.token_hex(8)}")
-
-    def health(self, node):
-        return json.loads(node.attempt("--output=json", "health").stdout)
 
     def leader(self, node):
         return node.admin("status")["leader"]
@@ -158,7 +155,7 @@ def traffic(site):
 
 
 def names(site, asked, node, kind):
-    problems = site.health(asked)["problems"]
+    problems = health(asked)["problems"]
     assert any(f"node {node.id}" in line and CAUSES[kind] in line for line in problems), problems
     return True
 

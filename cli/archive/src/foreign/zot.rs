@@ -92,10 +92,12 @@ pub(super) fn nested_warning(tree: &Tree) -> Option<String> {
 /// Returns the directories that contain an OCI layout. If a layout's `oci-layout` file is missing, the layout is
 /// recognised by its `index.json` and its blobs.
 fn layouts(tree: &Tree) -> BTreeSet<&str> {
-    let with_blobs = BTreeSet::from_iter(
-        tree.entries()
-            .filter_map(|(path, _)| Some(blob_at(path)?.0)),
-    );
+    let with_blobs = std::cell::LazyCell::new(|| {
+        BTreeSet::from_iter(
+            tree.entries()
+                .filter_map(|(path, _)| Some(blob_at(path)?.0)),
+        )
+    });
     let directories = tree.entries().filter_map(|(path, _)| {
         let (directory, file) = path.rsplit_once('/')?;
         (file == MARKER || (file == INDEX && with_blobs.contains(directory))).then_some(directory)

@@ -25,16 +25,17 @@ use crate::small_files::read_input;
 
 /// The maximum size of a password on standard input. It allows for OIDC ID tokens, which can be several kilobytes long.
 const PASSWORD_INPUT_MAX_BYTES: u64 = 16 << 10;
+const STALE_PULLS: &str = "A node that allows stale reads may serve pulls under the old rules and \
+                           permissions until it has applied the change";
 
 /// Prints the result of a change: the message `done`, or the details as JSON. Warnings go to standard error.
 pub(super) fn report(format: Format, change: Response<AccessChange>, done: &str) {
-    let change = change.into_inner();
-    warn(&change);
-    print(format, &change, done);
+    report_with(format, change.get_ref(), done, STALE_PULLS);
 }
 
-/// Like [`report`], but without the warnings.
-pub(super) fn print(format: Format, change: &AccessChange, done: &str) {
+/// Like [`report`]. `effect` says what the change means for a node that has not confirmed it.
+pub(super) fn report_with(format: Format, change: &AccessChange, done: &str, effect: &str) {
+    warn(change, effect);
     match format {
         Format::Json => println!(
             "{:#}",
@@ -66,16 +67,14 @@ pub(super) async fn change<Q: plan::Wire>(
     Ok(())
 }
 
-fn warn(change: &AccessChange) {
+fn warn(change: &AccessChange, effect: &str) {
     for warning in &change.warnings {
         output::remark("warning", warning);
     }
     if !change.unconfirmed_nodes.is_empty() {
-        eprintln!(
-            "clusterctl: warning: {} did not confirm the change. A node that allows stale reads \
-             may serve pulls under the old rules and permissions until it has applied the change",
-            output::node_ids(change.unconfirmed_nodes.iter().copied())
-        );
+        let nodes = output::node_ids(change.unconfirmed_nodes.iter().copied());
+        let text = format!("{nodes} did not confirm the change. {effect}");
+        output::remark("warning", &text);
     }
 }
 

@@ -125,7 +125,7 @@ pub(crate) async fn run(
                 report(format, change, &format!("saved {subject}"));
                 return Ok(());
             }
-            warn(change.get_ref());
+            warn(change.get_ref(), super::STALE_PULLS);
             let retry = endpoints.command(&format!("token create {subject}"));
             let created =
                 token::create(endpoints, format, subject, token, token::Limit::default()).await;

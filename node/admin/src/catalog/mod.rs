@@ -173,9 +173,9 @@ impl Catalog {
     }
 
     /// Waits until fewer than [`READERS`] other requests are reading.
-    async fn turn(&self) -> Result<Option<OwnedSemaphorePermit>> {
+    async fn turn(&self) -> Result<OwnedSemaphorePermit> {
         let turn = tokio::time::timeout(crate::TIMEOUT, self.readers.clone().acquire_owned()).await;
-        turn.map(std::result::Result::ok).map_err(|_| {
+        turn.ok().and_then(std::result::Result::ok).ok_or_else(|| {
             AdminError::Unavailable(
                 "this node is busy with other list requests; try again later".to_owned(),
             )

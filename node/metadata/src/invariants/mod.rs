@@ -204,7 +204,7 @@ impl Checker<'_> {
     fn each(
         &mut self,
         table: Table,
-        visitor: impl Fn(&mut Self, &[u8], Reader<'_>) -> Result<(), ViewError>,
+        mut visitor: impl FnMut(&mut Self, &[u8], Reader<'_>) -> Result<(), ViewError>,
     ) -> Result<(), ViewError> {
         let view = self.view;
         scan::visit(view, &key::table(table), None, &mut |key, _| {
@@ -217,7 +217,7 @@ impl Checker<'_> {
     fn each_record<R: Record>(
         &mut self,
         table: Table,
-        visitor: impl Fn(&mut Self, &[u8], Reader<'_>, R) -> Result<(), ViewError>,
+        mut visitor: impl FnMut(&mut Self, &[u8], Reader<'_>, R) -> Result<(), ViewError>,
     ) -> Result<(), ViewError> {
         let view = self.view;
         scan::visit(view, &key::table(table), None, &mut |key, value| {

@@ -1,6 +1,5 @@
 //! Rules of placement: every link is counted under one, and every blob counts its links by them.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use oci::Digest;
@@ -41,7 +40,7 @@ fn numbers(checker: &mut Checker<'_>) {
 }
 
 fn links(checker: &mut Checker<'_>) -> Result<UniformRules, ViewError> {
-    let (uniform, wanted) = (RefCell::new(UniformRules::new()), RefCell::new(None));
+    let (mut uniform, mut wanted) = (UniformRules::new(), None);
     checker.each_record::<LinkRecord>(Table::Link, |checker, key, mut parts, link| {
         let (repository, digest) = (RepositoryId(parts.number()?), parts.digest()?);
         let is_known = link.rule == RuleId::DEFAULT || checker.rules.terms(link.rule).is_some();
@@ -54,14 +53,13 @@ fn links(checker: &mut Checker<'_>) -> Result<UniformRules, ViewError> {
             Some(recount) => recount.after >= Some((repository, digest)),
             None => true,
         };
-        let (mut uniform, mut wanted) = (uniform.borrow_mut(), wanted.borrow_mut());
         if !uniform.contains_key(&repository) {
             let name = query::repository_name(checker.view, repository)?;
-            *wanted = name.map(|name| checker.rules.rule_of(&name));
+            wanted = name.map(|name| checker.rules.rule_of(&name));
         }
         let common = uniform.entry(repository).or_insert(Some(link.rule));
         *common = common.filter(|rule| *rule == link.rule);
-        if let Some(wanted) = *wanted
+        if let Some(wanted) = wanted
             && is_recounted
         {
             let is_current = link.rule == wanted;
@@ -71,7 +69,7 @@ fn links(checker: &mut Checker<'_>) -> Result<UniformRules, ViewError> {
         }
         Ok(())
     })?;
-    Ok(uniform.into_inner())
+    Ok(uniform)
 }
 
 fn blobs(checker: &mut Checker<'_>, uniform: &UniformRules) -> Result<(), ViewError> {
@@ -83,10 +81,9 @@ fn blobs(checker: &mut Checker<'_>, uniform: &UniformRules) -> Result<(), ViewEr
         })
     })?;
     // The links of a blob are adjacent in the index, so its count is complete when the next blob begins.
-    let counting: RefCell<Option<(Digest, BTreeMap<RuleId, u64>)>> = RefCell::default();
+    let mut counting: Option<(Digest, BTreeMap<RuleId, u64>)> = None;
     checker.each(Table::LinkedBy, |checker, _, mut parts| {
         let (digest, repository) = (parts.digest()?, RepositoryId(parts.number()?));
-        let mut counting = counting.borrow_mut();
         if let Some(complete) = counting.take_if(|(blob, _)| *blob != digest) {
             expect_counts(checker, complete)?;
         }
@@ -102,9 +99,7 @@ fn blobs(checker: &mut Checker<'_>, uniform: &UniformRules) -> Result<(), ViewEr
         }
         Ok(())
     })?;
-    counting
-        .into_inner()
-        .map_or(Ok(()), |last| expect_counts(checker, last))
+    counting.map_or(Ok(()), |last| expect_counts(checker, last))
 }
 
 fn expect_counts(

@@ -222,10 +222,13 @@ impl Topology {
     /// Returns the distinct regions or zones (depending on `kind`) that the voters and spare nodes are labelled with,
     /// whether the nodes are up or down.
     pub fn domains(&self, kind: DomainKind) -> BTreeSet<Domain<'_>> {
+        self.named_domains(kind).collect()
+    }
+
+    /// Returns the region or zone of each voter and spare node that has such a label.
+    fn named_domains(&self, kind: DomainKind) -> impl Iterator<Item = Domain<'_>> {
         let members = self.voters_and_spares();
-        members
-            .filter_map(|(_, node)| kind.named(&node.profile))
-            .collect()
+        members.filter_map(move |(_, node)| kind.named(&node.profile))
     }
 
     /// Returns true if the cluster aims to survive the loss of a domain of this kind, and has enough such domains to
@@ -236,8 +239,7 @@ impl Topology {
             DomainKind::Region => self.goal == Some(Goal::Region),
             DomainKind::Zone => self.spreads_over_zones,
         };
-        let members = self.voters_and_spares();
-        let domains = members.filter_map(|(_, node)| kind.named(&node.profile));
+        let domains = self.named_domains(kind);
         is_wanted && count_distinct(domains, REGIONS_FOR_QUORUM) == REGIONS_FOR_QUORUM
     }
 

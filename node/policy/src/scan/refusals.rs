@@ -4,7 +4,6 @@
 //! Each event is written before the scan result or the job's progress is stored. A leader change can therefore duplicate
 //! an event, but cannot lose it.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -90,10 +89,8 @@ fn tagged_above(
     name: &RepositoryName,
     image: Digest,
 ) -> Read<Vec<(Digest, Vec<Tag>)>> {
-    let (mut pending, mut seen, mut found) = (vec![image], BTreeSet::new(), Vec::new());
-    while let Some(digest) = pending.pop() {
-        let parents = query::referencing(view, name, &digest, usize::MAX)?;
-        pending.extend(parents.into_iter().filter(|parent| seen.insert(*parent)));
+    let mut found = Vec::new();
+    for digest in std::iter::once(image).chain(query::indexes_above(view, name, [image])?) {
         let tags = ordinary_tags(view, name, &digest)?;
         found.extend((!tags.is_empty()).then_some((digest, tags)));
     }

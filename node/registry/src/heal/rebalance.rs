@@ -170,20 +170,20 @@ impl Registry {
         let moved = self
             .replication
             .move_here(&digest, blob.size_bytes, blob.holders);
-        let moved = moved.await.map_err(not_copied);
-        let record = self.look(|view| query::blob(view, &digest))?.value;
-        let is_collected = record.is_none_or(|record| record.condemned_since.is_some());
-        let counts = &mut self.heal.memory().rebalance;
-        match moved {
+        match moved.await.map_err(not_copied) {
             Ok(()) => {
+                let counts = &mut self.heal.memory().rebalance;
                 counts.moved_blobs += 1;
                 counts.moved_bytes += blob.size_bytes;
             }
             Err(error @ RegistryError::NoSpace) => return Err(error),
-            Err(_) if is_collected => {}
             Err(error) => {
-                counts.failed += 1;
-                tracing::info!(%digest, %error, "failed to copy a blob for rebalancing");
+                // A blob that garbage collection has taken meanwhile is not a failure.
+                let record = self.look(|view| query::blob(view, &digest))?.value;
+                if record.is_some_and(|record| record.condemned_since.is_none()) {
+                    self.heal.memory().rebalance.failed += 1;
+                    tracing::info!(%digest, %error, "failed to copy a blob for rebalancing");
+                }
             }
         }
         // The pass tries each blob only once, so subtract the blob from the backlog even if it was not copied.

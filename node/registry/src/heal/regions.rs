@@ -92,7 +92,7 @@ impl Registry {
         let heard = counting_stalls(
             &topology,
             |node| self.heard(node),
-            |node| self.is_stalled(node),
+            |node| self.replication.is_stalled(node),
         );
         let now = LostRegions {
             regions: lost(DomainKind::Region, &topology, &before.regions, &heard),

@@ -307,6 +307,19 @@ impl Cluster {
         first.unwrap()
     }
 
+    /// Registers node 1, and raises the cluster to the lowest feature level that this version runs at.
+    pub(super) fn raise_to_floor(&self) {
+        let level = metadata::feature_level::FLOOR;
+        let profile = metadata::profile::NodeProfile {
+            feature_level: level,
+            ..Default::default()
+        };
+        self.log.register(NodeId(1), profile).unwrap();
+        let raise = metadata::command::RaiseFeatureLevel { level };
+        let raise = metadata::command::Command::RaiseFeatureLevel(raise);
+        self.log.apply(raise).unwrap();
+    }
+
     /// The log index of the latest entry.
     pub(super) fn applied(&self) -> LogIndex {
         self.log.snapshot().applied()

@@ -1,9 +1,6 @@
 //! How long garbage collection keeps the history of a deleted tag.
 
-use metadata::command::{Command, ForgetTags, RaiseFeatureLevel};
-use metadata::feature_level::FLOOR;
-use metadata::ids::NodeId;
-use metadata::profile::NodeProfile;
+use metadata::command::{Command, ForgetTags};
 use metadata::{invariants, query};
 
 use super::fixture::*;
@@ -36,17 +33,7 @@ async fn a_deleted_tag_is_forgotten_by_log_time_unless_it_has_come_back() {
                 .len()
         })
     };
-    let profile = NodeProfile {
-        feature_level: FLOOR,
-        ..NodeProfile::default()
-    };
-    cluster.log.register(NodeId(1), profile).unwrap();
-    cluster
-        .log
-        .apply(Command::RaiseFeatureLevel(RaiseFeatureLevel {
-            level: FLOOR,
-        }))
-        .unwrap();
+    cluster.raise_to_floor();
     for text in names {
         push_image(registry, &name, text, 1).await;
     }

@@ -3,11 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use metadata::command::{Command, RaiseFeatureLevel};
 use metadata::event::{self, DEFAULT_RETENTION, EventRetention};
-use metadata::feature_level::FLOOR;
-use metadata::ids::NodeId;
-use metadata::profile::NodeProfile;
 use metadata::resource::{self, SINGLETON};
 
 use super::fixture::*;
@@ -17,17 +13,7 @@ use crate::{Caller, Permit, RegistryError};
 /// the blob was committed, and the number of checks.
 async fn upload(changes: usize, allowed: usize) -> (bool, usize) {
     let (cluster, checks) = (Cluster::single(), Arc::new(AtomicUsize::new(0)));
-    let profile = NodeProfile {
-        feature_level: FLOOR,
-        ..NodeProfile::default()
-    };
-    cluster.log.register(NodeId(1), profile).unwrap();
-    cluster
-        .log
-        .apply(Command::RaiseFeatureLevel(RaiseFeatureLevel {
-            level: FLOOR,
-        }))
-        .unwrap();
+    cluster.raise_to_floor();
     let (log, counted) = (cluster.log.clone(), checks.clone());
     let permit = Permit::new(move || {
         let number = counted.fetch_add(1, Ordering::Relaxed);
