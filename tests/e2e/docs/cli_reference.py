@@ -11,7 +11,7 @@ MARK = "<!-- Generated from --help by tests/e2e/docs/cli_reference.py; edit only
 
 def plan_options(section: re.Match[str]) -> str:
     """plans.md explains them."""
-    flags = re.findall(r"^ +(--[\w-]+(?: <\w+>)?)", section[0], re.M)
+    flags = re.findall(r"^ +(?:-\w, )?(--[\w-]+(?: <\w+>)?)", section[0], re.M)
     return f"Plan options: {', '.join(flags)}\n\n"
 
 
