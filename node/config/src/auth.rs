@@ -7,7 +7,7 @@ use access::{AccessOptions, LdapOptions, TokenServerOptions};
 use serde::{Deserialize, Serialize};
 
 use super::RawConfig;
-use super::check::{ConfigError, invalid};
+use super::error::{ConfigError, invalid};
 use super::values::{self, file};
 
 /// The `[auth]` section of the configuration: how clients log in.

@@ -3,7 +3,7 @@
 use proto::resource::BackupSchedule;
 use serde::{Deserialize, Serialize};
 
-use super::check::{ConfigError, invalid};
+use super::error::{ConfigError, invalid};
 use super::values;
 
 /// The `[backup]` section of the configuration. A schedule stored with `clusterctl backup schedule set` overrides it.

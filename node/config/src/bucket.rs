@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use bucket::BucketOptions;
 use serde::{Deserialize, Serialize};
 
-use super::check::{ConfigError, invalid};
+use super::error::{ConfigError, invalid};
 use super::values::{self, Secret};
 
 /// The `[bucket]` section of the configuration: object storage for blobs.

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use ipnet::IpNet;
 use metadata::profile::MAX_PLACE_BYTES;
 
+use super::error::{ConfigError, invalid};
 use super::{Config, RawConfig, edge, heal};
 
 /// Largest `limits.manifest_max_bytes`: a manifest must fit one log entry and one gRPC message.
@@ -16,57 +17,6 @@ const MANIFEST_CEILING_BYTES: u64 = 8 << 20;
 const LONGEST_TICK_MS: u64 = metadata::apply::MAX_TICK_MS;
 /// An entry may have most of it.
 const SHORTEST_LOG_BYTES: u64 = 16 << 20;
-
-/// Why a configuration is refused.
-#[derive(Debug, thiserror::Error)]
-pub enum ConfigError {
-    /// The file cannot be read.
-    #[error("{}: {source}", path.display())]
-    Unreadable {
-        /// Which file.
-        path: PathBuf,
-        /// Why.
-        source: std::io::Error,
-    },
-    /// The file is not what is expected; the message names line and column.
-    #[error("{}: {message}", path.display())]
-    Syntax {
-        /// Which file.
-        path: PathBuf,
-        /// Where and what.
-        message: String,
-    },
-    /// An environment variable or flag does not fit.
-    #[error("{origin}: {message}")]
-    Override {
-        /// The variable or flag.
-        origin: String,
-        /// What is wrong.
-        message: String,
-    },
-    /// A value is out of bounds or contradicts another.
-    #[error("{section}.{key}: {message}")]
-    Invalid {
-        /// Section.
-        section: &'static str,
-        /// Key.
-        key: &'static str,
-        /// What is wrong and what would be right.
-        message: String,
-    },
-}
-
-pub(super) fn invalid<T>(
-    section: &'static str,
-    key: &'static str,
-    message: impl Into<String>,
-) -> Result<T, ConfigError> {
-    Err(ConfigError::Invalid {
-        section,
-        key,
-        message: message.into(),
-    })
-}
 
 impl TryFrom<RawConfig> for Config {
     type Error = ConfigError;

@@ -4,7 +4,7 @@ use registry::PrefetchOptions;
 use registry::gc::RepositoryPattern;
 use serde::{Deserialize, Serialize};
 
-use super::check::{ConfigError, invalid};
+use super::error::{ConfigError, invalid};
 use super::values;
 use super::{BlobDuty, RawConfig};
 

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::RawConfig;
-use super::check::{ConfigError, invalid};
+use super::error::{ConfigError, invalid};
 use super::values::file;
 
 /// The `[kubernetes]` section of the configuration.

@@ -8,7 +8,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use toml::Value;
 
-use super::check::{ConfigError, invalid};
+use super::error::{ConfigError, invalid};
 use super::{Config, Source, values};
 
 const LOCALHOST: &str = "localhost";

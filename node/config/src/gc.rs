@@ -7,7 +7,7 @@ use registry::gc::{RepositoryPattern, UntaggedRule};
 use serde::{Deserialize, Serialize};
 
 use super::ConfigError;
-use super::check::invalid;
+use super::error::invalid;
 use super::values;
 
 /// `[gc]`

@@ -5,7 +5,7 @@ use std::time::Duration;
 use registry::HealOptions;
 use serde::{Deserialize, Serialize};
 
-use super::check::{ConfigError, invalid};
+use super::error::{ConfigError, invalid};
 use super::values;
 
 /// `[repair]`

@@ -112,10 +112,10 @@ pub fn load_with_distribution(
             message: explained(error.to_string()),
         })?;
     if !raw.node.pod_name.is_empty() && sources.contains_key("node.id") {
-        return super::check::invalid("node", "pod_name", "cannot be set together with node.id");
+        return super::error::invalid("node", "pod_name", "cannot be set together with node.id");
     }
     if raw.cluster.enroll && raw.cluster.members.is_empty() && sources.contains_key("node.id") {
-        return super::check::invalid(
+        return super::error::invalid(
             "node",
             "id",
             "the node ID is assigned by the cluster while cluster.enroll is true; remove this \
@@ -149,7 +149,7 @@ fn complete(
     if config.access.sso.is_some() && !config.raw.ui.enabled {
         let message =
             "single sign-on needs ui.enabled = true, because its users log in through the web UI";
-        return super::check::invalid("oidc", "issuer", message);
+        return super::error::invalid("oidc", "issuer", message);
     }
     config.warnings = Vec::from_iter(config.plain_ldap_warning()?);
     config.secret_files = config.find_secret_files(sources);

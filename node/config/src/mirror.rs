@@ -8,7 +8,7 @@ use mirror::cache::{Configured, Upstreams};
 use proto::resource::{RemoteEndpoint, RemoteSecret, Upstream};
 use serde::{Deserialize, Serialize};
 
-use super::check::{ConfigError, invalid};
+use super::error::{ConfigError, invalid};
 use super::values;
 
 /// The `[mirror]` section of the configuration: credential helpers and this node's default upstream registry.

@@ -4,7 +4,7 @@ use admin::WEBHOOK_PREFIX;
 use proto::admin::AddWebhookRequest;
 use serde::{Deserialize, Serialize};
 
-use super::check::{ConfigError, invalid};
+use super::error::{ConfigError, invalid};
 use super::values::Secret;
 
 /// The `[notifications]` section of the configuration.

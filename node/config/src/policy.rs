@@ -8,7 +8,7 @@ use oci::{Reference, RepositoryName};
 use policy::scan::ScannerOptions;
 use serde::{Deserialize, Serialize};
 
-use super::check::{ConfigError, invalid};
+use super::error::{ConfigError, invalid};
 use super::{RawConfig, values};
 
 /// The `[retention]` section of the configuration.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use tls::{AcmeOptions, CertificateSource, ChallengeType, TlsOptions};
 
 use super::RawConfig;
-use super::check::{ConfigError, invalid};
+use super::error::{ConfigError, invalid};
 use super::values::{self, file};
 
 /// The `[tls]` section of the configuration.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use access::SsoOptions;
 use serde::{Deserialize, Serialize};
 
-use super::check::{ConfigError, invalid};
+use super::error::{ConfigError, invalid};
 use super::{RawConfig, values};
 
 /// The `[ui]` section of the configuration.

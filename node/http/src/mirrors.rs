@@ -14,10 +14,6 @@ use super::headers::{self, ARGOSY_CACHE, ARGOSY_STORED, ARGOSY_SYNC};
 use super::places::moved_to;
 use super::request::Head;
 
-pub(super) fn wants_only_stored(head: &Head) -> bool {
-    headers::text(&head.parts.headers, ARGOSY_STORED) == Some(mirror::headers::ONLY)
-}
-
 impl Front {
     /// Refuses a request that comes from this cluster's own pull-through cache. Otherwise the cache could end up
     /// waiting for its own request.

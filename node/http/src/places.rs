@@ -15,7 +15,7 @@ use responses::HttpError;
 
 use super::Front;
 use super::access::Need;
-use super::headers::{self, ARGOSY_CACHE, OCI_NAMESPACE};
+use super::headers::{self, ARGOSY_CACHE, ARGOSY_STORED, OCI_NAMESPACE};
 use super::request::Head;
 
 /// Returns the `ns` query parameter, in which containerd tells a mirror the image's original registry.
@@ -199,7 +199,7 @@ impl Front {
         places: &[Place],
         route: Route,
     ) -> Result<Response, HttpError> {
-        if super::mirrors::wants_only_stored(head)
+        if headers::text(&head.parts.headers, ARGOSY_STORED) == Some(mirror::headers::ONLY)
             && places.iter().any(|place| place.upstream.is_some())
         {
             return self.read_stored(head, places, route).await;

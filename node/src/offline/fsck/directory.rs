@@ -13,15 +13,12 @@ use storage::blob::{BlobStat, Verified};
 use storage::offline::OfflineDir;
 use storage::rocks::offline::{LogSummary, OfflineState};
 
-use super::FsckOptions;
 use super::report::Report;
 use super::unaccounted::Unaccounted;
+use super::{FsckOptions, LISTED};
 
 /// Blobs looked at between two reads of the index.
 const PAGE: usize = 1000;
-
-/// Findings of one kind that are listed; then only their number.
-pub(super) const LISTED: usize = 100;
 
 /// What was learnt of a directory, for comparing it with others. Holds its lock.
 pub(super) struct Checked {

@@ -9,7 +9,8 @@ use metadata::view::{MetadataView, ViewError};
 use metadata::{fill, query};
 use oci::Digest;
 
-use super::directory::{Checked, LISTED};
+use super::LISTED;
+use super::directory::Checked;
 use super::report::Report;
 
 const PAGE: usize = 1000;

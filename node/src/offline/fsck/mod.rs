@@ -13,6 +13,9 @@ pub use report::{Finding, Report, Severity};
 
 use directory::Checked;
 
+/// Findings of one kind that are listed; then only their number.
+const LISTED: usize = 100;
+
 /// What to look at.
 #[derive(Clone, Debug, Default)]
 pub struct FsckOptions {

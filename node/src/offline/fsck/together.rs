@@ -9,7 +9,8 @@ use metadata::query::{self, BlobRecord};
 use metadata::view::{MetadataView, ViewError};
 use oci::Digest;
 
-use super::directory::{Checked, LISTED};
+use super::LISTED;
+use super::directory::Checked;
 use super::report::Report;
 
 /// Blobs looked up between two reads of a placement table.

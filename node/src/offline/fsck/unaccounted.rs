@@ -14,7 +14,7 @@ use oci::Digest;
 use storage::blob::offline::OfflineBlobs;
 use storage::rocks::offline::OfflineState;
 
-use super::directory::LISTED;
+use super::LISTED;
 use super::report::Report;
 
 /// What to compare.
