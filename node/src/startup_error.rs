@@ -71,7 +71,8 @@ pub enum StartupError {
          - Let everybody pull, push and delete, as before: add --open, or set http.open = true \
          (ARGOSY__HTTP__OPEN=true).\n  \
          - Serve only this machine: set http.open = false.\n  \
-         - Roll back: start the earlier release again."
+         - Roll back: start the earlier release again. Unless the upgrade is held, this is no longer possible \
+         once every node has run this release."
     )]
     WasOpen {
         /// The value of `http.listen`.

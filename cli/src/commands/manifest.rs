@@ -216,7 +216,9 @@ async fn delete_untagged(
     // A node of version 0.6.0 would ignore the field, and delete the images that are in use.
     if wanted.spares_in_use && client::feature_level(endpoints).await? < 8 {
         return Err(CommandError::Refused(
-            "--spare-in-use needs feature level 8; upgrade every node".to_owned(),
+            "--spare-in-use needs feature level 8; upgrade every node, and finalize the upgrade \
+             if it is held"
+                .to_owned(),
         ));
     }
     let wanted = tonic::Request::new(wanted);

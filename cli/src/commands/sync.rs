@@ -185,7 +185,8 @@ async fn add_rule(endpoints: &Endpoints, format: Format, add: Add) -> Result<(),
     // A node of version 0.6.0 would store the rule but silently drop these options.
     if (add.overwrite || add.ignore_residency) && client::feature_level(endpoints).await? < 8 {
         return Err(CommandError::Refused(
-            "--overwrite and --ignore-residency need feature level 8; upgrade every node"
+            "--overwrite and --ignore-residency need feature level 8; upgrade every node, and \
+             finalize the upgrade if it is held"
                 .to_owned(),
         ));
     }

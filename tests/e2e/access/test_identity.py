@@ -186,6 +186,8 @@ def test_a_period_that_may_mean_months_is_refused(tmp_path):
             assert "write 6months or 6min" in refused(node, "apply", "-f", tmp_path / "rule.json")
         admin(node, "upstream", "add", "hub", "http://127.0.0.1:1", "--max-idle", "6min")
         assert "6min" in json.dumps(admin(node, "get", "upstream"))
+        admin(node, "retention", "add", "short/*", "--untagged", "6min")
+        assert "6min" in json.dumps(admin(node, "get", "retention"))
 
 
 def write_rule(directory, group):

@@ -234,6 +234,11 @@ pub(super) fn show_size(bytes: u64) -> String {
     format!("{}{name}", bytes / unit)
 }
 
+/// Writes `30m` as `30min`, so that applying the exported file causes no warning.
+pub(super) fn unambiguous(period: String) -> String {
+    input::doubtful_minutes(&period).map_or(period, |count| format!("{count}min"))
+}
+
 #[cfg(test)]
 mod tests {
     use input::show_duration;

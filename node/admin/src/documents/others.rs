@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use trust::signing::PublicKey;
 use webhook::{AllowedHosts, Webhooks};
 
-use super::fields::{Fields, Parsed, show_size};
+use super::fields::{Fields, Parsed, show_size, unambiguous};
 use super::{Described, Handling};
 use crate::Remotes;
 use crate::airgap::TrustedKeys;
@@ -145,11 +145,6 @@ fn with_endpoint(mut entry: Value, key: &str, endpoint: Option<pb::RemoteEndpoin
         entry[key] = text.into();
     }
     entry
-}
-
-/// Writes `30m` as `30min`, so that applying the exported file causes no warning.
-fn unambiguous(period: String) -> String {
-    input::doubtful_minutes(&period).map_or(period, |count| format!("{count}min"))
 }
 
 impl Described for Upstreams {

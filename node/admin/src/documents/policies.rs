@@ -16,7 +16,7 @@ use proto::resource::{
 use serde_json::{Value, json};
 
 use super::Described;
-use super::fields::{Fields, Parsed, show_size, tag_pattern};
+use super::fields::{Fields, Parsed, show_size, tag_pattern, unambiguous};
 use crate::comparison::overruled;
 use crate::plan::Warning;
 
@@ -180,10 +180,10 @@ impl Described for Retentions {
         json!({
             "repositories": repositories,
             "tags": (tags != UNTAGGED).then_some(tags),
-            "untagged": nonzero(rule.untagged_ms),
+            "untagged": nonzero(rule.untagged_ms).map(unambiguous),
             "keep_last": (rule.keep_last > 0 || keeps_nothing(rule)).then_some(rule.keep_last),
-            "pushed_within": nonzero(rule.pushed_within_ms),
-            "pulled_within": nonzero(rule.pulled_within_ms).or(rule.ignores_pulls.then(|| show_duration(0))),
+            "pushed_within": nonzero(rule.pushed_within_ms).map(unambiguous),
+            "pulled_within": nonzero(rule.pulled_within_ms).map(unambiguous).or(rule.ignores_pulls.then(|| show_duration(0))),
             "keep_tags": rule.keep_tags,
         })
     }
