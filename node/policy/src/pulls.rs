@@ -39,6 +39,8 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// How long a node that is stopping waits for its last write.
 const LAST_WRITE: Duration = Duration::from_secs(1);
 const BATCH: usize = 1000;
+/// How long the pulls of an image stay in the buffer while the image is not stored.
+const UNSTORED_MAX_MS: u64 = 3_600_000;
 /// The maximum number of attempts to write a batch. A write is rejected if another node has updated the same counts in
 /// the meantime.
 const ATTEMPTS: usize = 10;
@@ -267,7 +269,8 @@ impl Policies {
         if !self.local.log.has_quorum() {
             return Err(ContentError::Unavailable(LogError::QuorumLost.to_string()));
         }
-        let pulled = self.pulls.take(only);
+        let mut pulled = self.pulls.take(only);
+        self.defer_unstored(&mut pulled);
         for (number, batch) in pulled.chunks(BATCH).enumerate() {
             if let Err(error) = self.record(batch).await {
                 self.pulls.put_back(&pulled[number * BATCH..]);
@@ -275,6 +278,19 @@ impl Policies {
             }
         }
         Ok(())
+    }
+
+    /// Returns the recent pulls of images that are not stored yet to the buffer. A pull-through cache serves a manifest
+    /// before it has stored it, and the pull that fills the cache would otherwise be lost.
+    fn defer_unstored(&self, pulled: &mut Vec<(Image, Pulled)>) {
+        let since_ms = self.clock.unix_ms().saturating_sub(UNSTORED_MAX_MS);
+        let is_awaited = |((name, digest), pull): &mut (Image, Pulled)| {
+            let stored = self.local.look(|view| query::manifest(view, name, digest));
+            pull.last.unix_ms > since_ms && matches!(stored, Ok(None))
+        };
+        // The limit keeps these pulls from filling the buffer, which would start the next write at once.
+        let deferred = Vec::from_iter(pulled.extract_if(.., is_awaited).take(BATCH));
+        self.pulls.put_back(&deferred);
     }
 
     /// Returns the time since which the cluster has recorded pulls. If none is stored yet, it is initialized to the

@@ -10,7 +10,7 @@ from harness import artifacts
 from harness.cluster import Cluster, wait_for
 from harness.images import tar_of
 from harness.logins import PASSWORD, add_user, bearer, caller
-from harness.probes import admin, attempt
+from harness.probes import admin, attempt, wait_for_level
 from harness.registry import OCI_CONFIG, OCI_INDEX, expect, sha256
 from harness.shell import run
 
@@ -147,3 +147,18 @@ def test_a_restart_loses_no_pull():
             expect(registry.manifest("app", "v1"), 200)
         node.restart()
         assert pulls() == 6
+
+
+def test_the_pull_that_fills_a_cache_is_counted():
+    with Cluster(1) as origin, Cluster(1, QUICK) as cluster:
+        node, registry = cluster.nodes[0], cluster.registry()
+        image = origin.registry().image("app", "v1")
+        wait_for_level(node, 8)
+        admin(node, "upstream", "add", "up", origin.nodes[0].url)
+        expect(registry.manifest("up/app", "v1"), 200)
+        for blob in (image.config, *image.layers):
+            expect(registry.blob("up/app", sha256(blob)), 200)
+        wait_for(lambda: attempt(node, "tag", "list", "up/app").returncode == 0, "the cached image", 30)
+        wait_for(
+            lambda: sum(day["value"] for day in admin(node, "repo", "activity", "up/app")["pulls"]) == 1, "a pull", 20
+        )

@@ -91,6 +91,33 @@ async fn a_pull_keeps_a_tag_for_as_long_as_the_rule_says() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_pull_that_fills_a_cache_counts_once_the_image_is_stored() {
+    let fixture = Fixture::default();
+    let rule = RetentionRule {
+        pulled_within_ms: WEEK_MS,
+        ..RetentionRule::default()
+    };
+    let (policies, tags) = (start(&fixture, rule), ["slow", "too-late"]);
+    for (tag, seconds) in tags.into_iter().zip([600, 7200]) {
+        let (repository, digest) = (&fixture.images.name, Images::digest(tag));
+        let pull = Pull {
+            repository,
+            digest,
+            upstream: None,
+        };
+        policies.admit(&pull).await.unwrap();
+        fixture.jump(Duration::from_secs(seconds));
+        fixture.pass(3).await;
+        fixture.push(tag);
+        fixture.pass(3).await;
+        let key = metadata::policy::image_name(repository, &digest);
+        let stored = resource::get::<metadata::policy::Pulls>(&fixture.images.log.snapshot(), &key);
+        let count = stored.unwrap().map(|stored| stored.body.count);
+        assert_eq!(count, (tag == "slow").then_some(1), "{tag}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_clock_that_jumps_ahead_deletes_nothing() {
     let fixture = Fixture::default();
     let rule = RetentionRule {
