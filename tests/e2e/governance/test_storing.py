@@ -42,8 +42,9 @@ def test_an_immutable_tag_holds_on_every_way(cluster, name):
     expect(registry.manifest(app, "v1", "DELETE"), 202)
 
 
-def test_a_tag_is_not_restored_to_a_future_revision(cluster, name):
+def test_an_existing_tag_is_restored_only_to_a_past_revision(cluster, name):
     cluster.registry().image(name, "v1")
+    assert "give a revision" in refused(cluster.nodes[0], "tag", "restore", name, "v1")
     assert "does not exist yet" in refused(cluster.nodes[0], "tag", "restore", name, "v1", "--revision", 1 << 40)
 
 

@@ -77,7 +77,8 @@ pub(super) async fn run(
     }
     let problem = match reply.status() {
         ImportStatus::BaseMissing => format!(
-            "this delta builds on snapshot {}, which is missing here",
+            "this delta builds on snapshot {}, which is missing here, so import that one first if \
+             you have it",
             inventory.base.as_deref().unwrap_or_default()
         ),
         ImportStatus::ContentMissing => format!(
@@ -98,7 +99,8 @@ pub(super) async fn run(
         request_missing(&path, reply)
     };
     Err(refused(format!(
-        "snapshot {} was not imported: {problem}; {remedy}",
+        "snapshot {} was not imported: {problem}; {remedy}. If no receipt can go back, see \
+         deploy/docs/air-gap.md, One-way links",
         inventory.id
     )))
 }

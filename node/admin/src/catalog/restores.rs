@@ -164,7 +164,10 @@ fn restore_tag(
         query::tag(&trial.state, name, tag)?,
     );
     if before.is_some() && revision.is_none() {
-        return Err(AdminError::Exists(format!("the tag {name}:{tag}")));
+        return Err(AdminError::Precondition(format!(
+            "the tag {name}:{tag} already exists; to return it to an earlier image, give a revision \
+             from its history"
+        )));
     } else if before.is_some() {
         principal.require_move(&trial.state, name, tag)?;
     }
