@@ -23,7 +23,8 @@ def test_configuration_reference_lists_every_key():
 
 def test_http_reference_lists_every_header():
     source = "".join(path.read_text() for path in (ROOT / "node/http/src").glob("*.rs") if path.name != "tests.rs")
-    source += "".join((ROOT / "node/mirror/src" / name).read_text() for name in ("age.rs", "headers.rs"))
+    for name in ("registry/src/content/age.rs", "mirror/src/headers.rs"):
+        source += (ROOT / "node" / name).read_text()
     served = set(re.findall(r'"(argosy-[a-z-]+)"', source))
     assert served
     assert {name.lower() for name in re.findall(r"\bArgosy-[A-Z][\w-]+", page("http.md"))} == served
