@@ -6,7 +6,6 @@ use oci::{Reference, RepositoryName};
 use reqwest::header::HeaderValue;
 use reqwest::{Method, Response};
 
-use super::error::request_failed;
 use super::{Remote, http};
 use crate::headers;
 use registry::content::Result;
@@ -73,13 +72,7 @@ impl Remote {
                 let head = remote.request_manifest(Method::HEAD, repository, reference);
                 head.await?
             }
-            None => {
-                let ping = remote
-                    .small(Method::GET, remote.url(""))
-                    .build()
-                    .map_err(request_failed)?;
-                remote.execute(ping).await?
-            }
+            None => remote.ping().await?,
         };
         if response.status().is_server_error() {
             return http::success(response, "/v2/").await.map(|_| None);

@@ -34,7 +34,6 @@ pub use connect::{Connector, normalize_endpoint, normalize_upstream};
 pub(crate) use send::Throttle;
 
 use self::auth::{Authenticator, Login};
-use self::error::request_failed;
 use crate::headers;
 use registry::content::optional;
 use registry::content::{ByteStream, Document, Source};
@@ -163,26 +162,17 @@ impl Remote {
     /// Returns true if `/v2/` is unreachable or returns a server error. This distinguishes an outage from a single
     /// failing request.
     pub(crate) async fn is_down(&self) -> bool {
-        let ping = async {
-            self.execute(
-                self.small(Method::GET, self.url(""))
-                    .build()
-                    .map_err(request_failed)?,
-            )
+        self.ping()
             .await
-        };
-        ping.await
             .map_or(true, |response| response.status().is_server_error())
     }
 
     async fn probe(&self) -> Result<()> {
-        let request = self.small(Method::GET, self.url(""));
         let has_login = self.authenticator.has_login();
         let response = if has_login {
-            self.send(request, "").await?
+            self.send(self.small(Method::GET, self.url("")), "").await?
         } else {
-            self.execute(request.build().map_err(request_failed)?)
-                .await?
+            self.ping().await?
         };
         // Without credentials, a 401 is acceptable: Docker Hub always returns it for `/v2/` but still allows anonymous
         // pulls.

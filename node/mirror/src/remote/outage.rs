@@ -5,9 +5,8 @@
 //! synced tags would be pruned.
 
 use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE, WWW_AUTHENTICATE};
-use reqwest::{Method, Response, StatusCode};
+use reqwest::{Response, StatusCode};
 
-use super::error::request_failed;
 use super::{Remote, http};
 use registry::content::{ContentError, Result};
 
@@ -34,11 +33,7 @@ fn is_registry_error(body: &[u8]) -> bool {
 impl Remote {
     /// Returns true if `/v2/` responds as a registry does.
     async fn is_registry(&self) -> Result<bool> {
-        let ping = self
-            .small(Method::GET, self.url(""))
-            .build()
-            .map_err(request_failed)?;
-        let response = self.execute(ping).await?;
+        let response = self.ping().await?;
         let status = response.status();
         if status == StatusCode::UNAUTHORIZED && response.headers().contains_key(WWW_AUTHENTICATE) {
             return Ok(true);

@@ -102,13 +102,7 @@ impl Remote {
         if !self.authenticator.has_login() || self.is_pinged.load(Ordering::Acquire) {
             return Ok(());
         }
-        let response = self
-            .execute(
-                self.small(Method::GET, self.url(""))
-                    .build()
-                    .map_err(request_failed)?,
-            )
-            .await?;
+        let response = self.ping().await?;
         if response.status().is_server_error() {
             return http::success(response, "/v2/").await.map(drop);
         } else if response.url().origin() != self.base.origin()
@@ -251,6 +245,12 @@ impl Remote {
             }
             (request, rounds) = (again, rounds + 1);
         }
+    }
+
+    /// Requests `/v2/` once, without a login.
+    pub(super) async fn ping(&self) -> Result<Response> {
+        let ping = self.small(Method::GET, self.url("")).build();
+        self.execute(ping.map_err(request_failed)?).await
     }
 
     /// Sends a request once and records it in the metrics. A 429 response is returned as an error.
