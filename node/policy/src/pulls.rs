@@ -24,7 +24,7 @@ use registry::content::{ContentError, Result};
 use runtime::{DryRun, Job, Shutdown};
 use tokio::sync::Notify;
 
-use self::records::{Image, Pulled, is_urgent, merged, plan};
+use self::records::{Image, Pulled, Unstored, is_urgent, merged, plan};
 use crate::Policies;
 
 /// Once this many images have buffered pulls, the node writes the pulls to the log without waiting for the next
@@ -126,8 +126,8 @@ impl State {
         pulled
     }
 
-    /// Returns pulls to the buffer after a failed write.
-    fn put_back(&self, pulled: &[(Image, Pulled)]) {
+    /// Returns pulls that were not written to the buffer.
+    fn put_back<'a>(&self, pulled: impl IntoIterator<Item = &'a (Image, Pulled)>) {
         for (image, pull) in pulled {
             let accounts = pull.accounts.iter().map(|(name, ms)| (name.as_str(), *ms));
             self.add(image.clone(), pull.last, accounts);
@@ -269,28 +269,24 @@ impl Policies {
         if !self.local.log.has_quorum() {
             return Err(ContentError::Unavailable(LogError::QuorumLost.to_string()));
         }
-        let mut pulled = self.pulls.take(only);
-        self.defer_unstored(&mut pulled);
+        let pulled = self.pulls.take(only);
+        let since_ms = self.clock.unix_ms().saturating_sub(UNSTORED_MAX_MS);
+        // The limit keeps deferred pulls from filling the buffer, which would start the next write at once.
+        let mut room = BATCH;
         for (number, batch) in pulled.chunks(BATCH).enumerate() {
-            if let Err(error) = self.record(batch).await {
+            let unstored = self.record(batch).await.inspect_err(|_| {
                 self.pulls.put_back(&pulled[number * BATCH..]);
-                return Err(error);
-            }
+            })?;
+            // A pull-through cache serves a manifest before it has stored it, and the pull that fills the cache would
+            // otherwise be lost.
+            let recent = unstored
+                .into_iter()
+                .filter(|(_, pull)| pull.last.unix_ms > since_ms);
+            let deferred = Vec::from_iter(recent.take(room));
+            room -= deferred.len();
+            self.pulls.put_back(deferred);
         }
         Ok(())
-    }
-
-    /// Returns the recent pulls of images that are not stored yet to the buffer. A pull-through cache serves a manifest
-    /// before it has stored it, and the pull that fills the cache would otherwise be lost.
-    fn defer_unstored(&self, pulled: &mut Vec<(Image, Pulled)>) {
-        let since_ms = self.clock.unix_ms().saturating_sub(UNSTORED_MAX_MS);
-        let is_awaited = |((name, digest), pull): &mut (Image, Pulled)| {
-            let stored = self.local.look(|view| query::manifest(view, name, digest));
-            pull.last.unix_ms > since_ms && matches!(stored, Ok(None))
-        };
-        // The limit keeps these pulls from filling the buffer, which would start the next write at once.
-        let deferred = Vec::from_iter(pulled.extract_if(.., is_awaited).take(BATCH));
-        self.pulls.put_back(&deferred);
     }
 
     /// Returns the time since which the cluster has recorded pulls. If none is stored yet, it is initialized to the
@@ -311,10 +307,13 @@ impl Policies {
         Ok(stamp(now))
     }
 
-    async fn record(&self, pulled: &[(Image, Pulled)]) -> Result<()> {
+    /// Writes the pulls of stored images, and returns the others.
+    async fn record<'a>(&self, pulled: &'a [(Image, Pulled)]) -> Result<Unstored<'a>> {
         self.pulls_known_since().await?;
+        let mut unstored = Vec::new();
         for attempt in 1..=ATTEMPTS {
-            let mut change = self.local.look(|view| Ok(plan(view, pulled)))??;
+            let mut change;
+            (change, unstored) = self.local.look(|view| Ok(plan(view, pulled)))??;
             // The last attempt overwrites concurrent updates. That may lose a few counts, but it saves the pull times
             // that retention depends on.
             if attempt == ATTEMPTS {
@@ -331,7 +330,7 @@ impl Policies {
             }
             self.local.barrier().await?;
         }
-        Ok(())
+        Ok(unstored)
     }
 }
 

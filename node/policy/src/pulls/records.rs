@@ -22,6 +22,9 @@ pub(super) struct Pulled {
     pub(super) accounts: Vec<(String, u64)>,
 }
 
+/// The pulls of images whose manifests are not stored.
+pub(super) type Unstored<'a> = Vec<&'a (Image, Pulled)>;
+
 pub(super) fn merged(one: LastPull, other: LastPull) -> LastPull {
     LastPull {
         unix_ms: one.unix_ms.max(other.unix_ms),
@@ -81,16 +84,21 @@ fn counts_as_pull(
         })
 }
 
-pub(super) fn plan(view: &dyn MetadataView, pulled: &[(Image, Pulled)]) -> Result<ChangeResources> {
+/// Returns the write for the pulls of stored images, and the pulls that it leaves out.
+pub(super) fn plan<'a>(
+    view: &dyn MetadataView,
+    pulled: &'a [(Image, Pulled)],
+) -> Result<(ChangeResources, Unstored<'a>)> {
     let (mut change, log_time_ms) = (ChangeResources::default(), Some(query::time(view)?.0.0));
     let (mut edits, has_figures) = (
         Edits::default(),
         feature_level::is_active(view, FIGURES_LEVEL)?,
     );
-    for (image @ (repository, digest), pulled) in pulled {
-        // Skip manifests that no longer exist. A pull record is only deleted together with its manifest, so a record
-        // written now would stay forever.
+    let mut unstored = Vec::new();
+    for entry @ (image @ (repository, digest), pulled) in pulled {
+        // A pull record is only deleted together with its manifest, so one without a manifest would stay forever.
         let Some(record) = query::manifest(view, repository, digest)? else {
+            unstored.push(entry);
             continue;
         };
         let (name, pull) = (image_name(repository, digest), pulled.last);
@@ -118,7 +126,7 @@ pub(super) fn plan(view: &dyn MetadataView, pulled: &[(Image, Pulled)]) -> Resul
         }
     }
     change.puts.extend(edits.puts(view)??);
-    Ok(change)
+    Ok((change, unstored))
 }
 
 #[cfg(test)]
@@ -154,7 +162,11 @@ mod tests {
         assert!(is_urgent(&pulled[1].1));
         // The second write has three pull times and the count, but no pullers.
         for puts in [7, 4] {
-            let change = plan(&images.log.snapshot(), &pulled).unwrap();
+            let (change, unstored) = plan(&images.log.snapshot(), &pulled).unwrap();
+            assert_eq!(
+                Vec::from_iter(unstored.iter().map(|((_, digest), _)| *digest)),
+                [Images::digest("gone")]
+            );
             assert_eq!(change.puts.len(), puts);
             images.apply(Command::ChangeResources(change));
         }
