@@ -448,7 +448,17 @@ impl Admin {
         }
     }
 
+    /// Writes the uses of tokens and the logins. A failure of one write does not delay the other.
     async fn record_pending_uses(&self) -> Result<()> {
+        let uses = self.record_pending_token_uses().await;
+        // A lost quorum is reported elsewhere, and the logins stay in memory until it is back.
+        if self.log.has_quorum() {
+            self.record_pending_logins().await?;
+        }
+        uses
+    }
+
+    async fn record_pending_token_uses(&self) -> Result<()> {
         let uses = self.access.pending_token_uses(USES_AT_ONCE);
         let change = self.look(|view| plan_uses(view, &uses))?;
         if !change.puts.is_empty() {
@@ -459,10 +469,6 @@ impl Admin {
             };
         }
         self.access.settle_token_uses(&uses);
-        // A lost quorum is reported elsewhere, and the logins stay in memory until it is back.
-        if self.log.has_quorum() {
-            self.record_pending_logins().await?;
-        }
         Ok(())
     }
 }
