@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use input::counted;
 use metadata::apply::DELETED_TTL_MS;
 use metadata::ids::LogTime;
 use metadata::keep::{Deleter, Reason, Reasons};
@@ -200,8 +201,8 @@ impl Words<'_> {
             (None, _) => String::new(),
         };
         format!(
-            "manifest of {} bytes in {}: deleted {deletion}{}{subject}; purged {} ago (log index {}), so it cannot be restored",
-            purged.size_bytes,
+            "manifest of {} in {}: deleted {deletion}{}{subject}; purged {} ago (log index {}), so it cannot be restored",
+            counted(purged.size_bytes, "byte"),
             purged.repository,
             tagged(&purged.tags, purged.more_tags),
             self.ago(purged.purged_at),
@@ -232,8 +233,8 @@ impl Words<'_> {
 
     fn deleted_blob(&self, deleted: &DeletedBlobRecord) -> String {
         format!(
-            "blob of {} bytes: deleted {} ago by garbage collection (log index {}), because no repository linked it",
-            deleted.size_bytes,
+            "blob of {}: deleted {} ago by garbage collection (log index {}), because no repository linked it",
+            counted(deleted.size_bytes, "byte"),
             self.ago(deleted.deleted_at),
             deleted.deleted_index
         )
@@ -244,12 +245,12 @@ impl Words<'_> {
     }
 
     fn blob(&self, blob: &BlobRecord, links: usize) -> String {
-        let (size_bytes, holders) = (blob.size_bytes, join(&blob.holders));
+        let (size, holders) = (counted(blob.size_bytes, "byte"), join(&blob.holders));
         let on = format!("copies are stored on the nodes {holders}");
         if let Some(since) = blob.condemned_since {
             let when = self.when(since, self.options.quarantine_ms);
             return format!(
-                "blob of {size_bytes} bytes: condemned (scheduled for deletion), because no \
+                "blob of {size}: condemned (scheduled for deletion), because no \
                  repository links it; will be deleted {when}, unless it is pushed again first; \
                  {on}"
             );
@@ -257,7 +258,7 @@ impl Words<'_> {
         if let Some(since) = blob.unlinked_since {
             let when = self.when(since, self.options.condemn_delay_ms);
             return format!(
-                "blob of {size_bytes} bytes: no repository links it; will be condemned (scheduled \
+                "blob of {size}: no repository links it; will be condemned (scheduled \
                  for deletion) {when}; {on}"
             );
         }
@@ -266,7 +267,7 @@ impl Words<'_> {
             REASONS => format!("{REASONS} or more repositories"),
             links => format!("{links} repositories"),
         };
-        format!("blob of {size_bytes} bytes: linked by {repositories}; {on}")
+        format!("blob of {size}: linked by {repositories}; {on}")
     }
 
     fn link(&self, link: &ExplainedLink, facts: &query::Explanation) -> String {

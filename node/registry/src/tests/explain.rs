@@ -73,6 +73,10 @@ async fn bytes_of_an_upload_that_is_not_done_are_told_with_its_ticket() {
         let explained = registry.gc_explain(&digest).await.unwrap();
         let words = explained.lines.join("\n");
         assert!(
+            words.contains(&format!("blob of {length} bytes: linked by 1 repository")),
+            "{words}"
+        );
+        assert!(
             words.contains("no manifest references the blob; the link is removed in 24 h"),
             "{words}"
         );
