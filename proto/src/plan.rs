@@ -4,29 +4,29 @@
 use crate::admin::{Effect, KeepReason, Plan};
 
 /// The actions that a plan's effects can have, most severe first. Each entry has the action's name, followed by the
-/// verb, noun and suffix for the plan's summary.
+/// verb and the singular and plural object for the plan's summary.
 const ACTIONS: [(&str, &str, &str, &str); 11] = [
-    ("refuse", "refuses pulls of", "tag", ""),
+    ("refuse", "refuses pulls of", "tag", "tags"),
     (
         "refuse-image",
         "refuses pulls of",
-        "digest",
-        " in image sets",
+        "digest in image sets",
+        "digests in image sets",
     ),
-    ("delete-tag", "deletes", "tag", ""),
-    ("delete-image", "deletes", "manifest", ""),
+    ("delete-tag", "deletes", "tag", "tags"),
+    ("delete-image", "deletes", "manifest", "manifests"),
     (
         "expire",
         "lets retention delete",
-        "tag or untagged image",
-        " at its next run",
+        "tag or untagged image at its next run",
+        "tags or untagged images at its next run",
     ),
-    ("unprotect", "makes", "tag", " mutable"),
-    ("move-tag", "moves", "tag", ""),
-    ("create-tag", "creates", "tag", ""),
-    ("restore-image", "restores", "manifest", ""),
-    ("allow", "allows pulls of", "tag", ""),
-    ("protect", "makes", "tag", " immutable"),
+    ("unprotect", "makes", "tag mutable", "tags mutable"),
+    ("move-tag", "moves", "tag", "tags"),
+    ("create-tag", "creates", "tag", "tags"),
+    ("restore-image", "restores", "manifest", "manifests"),
+    ("allow", "allows pulls of", "tag", "tags"),
+    ("protect", "makes", "tag immutable", "tags immutable"),
 ];
 
 impl Effect {
@@ -48,16 +48,13 @@ impl Effect {
 impl Plan {
     /// Returns a one-line summary, such as "changes 1 resource, refuses pulls of 2 tags".
     pub fn summary(&self) -> String {
-        let phrase = |verb: &str, count: u64, noun: &str, rest: &str| {
-            if count == 1 {
-                format!("{verb} 1 {noun}{rest}")
-            } else {
-                format!("{verb} {count} {}s{rest}", noun.replace(" or ", "s or "))
-            }
+        let phrase = |verb: &str, count: u64, one: &str, many: &str| {
+            format!("{verb} {count} {}", if count == 1 { one } else { many })
         };
-        let changed = (self.changed > 0).then(|| phrase("changes", self.changed, "resource", ""));
-        let effects = ACTIONS.iter().filter_map(|(action, verb, noun, rest)| {
-            Some(phrase(verb, *self.counts.get(*action)?, noun, rest))
+        let changed =
+            (self.changed > 0).then(|| phrase("changes", self.changed, "resource", "resources"));
+        let effects = ACTIONS.iter().filter_map(|(action, verb, one, many)| {
+            Some(phrase(verb, *self.counts.get(*action)?, one, many))
         });
         let all = changed
             .into_iter()
