@@ -75,7 +75,7 @@ fn deleted_manifests(checker: &mut Checker<'_>) -> Result<(), ViewError> {
 
 /// Every reference of a deleted manifest has a deleted edge, and there are no more of them.
 fn deleted_edges(checker: &mut Checker<'_>) -> Result<(), ViewError> {
-    let references = std::cell::Cell::new(0_u64);
+    let mut references = 0_u64;
     checker.each(Table::DeletedManifest, |checker, key, mut parts| {
         let (repository, manifest) = (RepositoryId(parts.number()?), parts.digest()?);
         let record: Option<ReferencesRecord> =
@@ -86,15 +86,15 @@ fn deleted_edges(checker: &mut Checker<'_>) -> Result<(), ViewError> {
             let law = "a deleted manifest's reference is missing from the reference index, or has the \
                  wrong kind there";
             checker.expect(checker.view.get(&edge)? == Some(kind.encode()), law, key);
-            references.set(references.get() + 1);
+            references += 1;
         }
         Ok(())
     })?;
-    let edges = std::cell::Cell::new(0_u64);
+    let mut edges = 0_u64;
     checker.each(Table::DeletedEdge, |checker, key, mut parts| {
         let _named = parts.digest()?;
         let (repository, manifest) = (RepositoryId(parts.number()?), parts.digest()?);
-        edges.set(edges.get() + 1);
+        edges += 1;
         let manifest = key::deleted_manifest(repository, &manifest);
         let law = "the reference index contains an entry for a deleted manifest that has no record";
         checker.expect_key(&manifest, law, key)

@@ -1,6 +1,5 @@
 //! Manifests, their references and referrers, tags and their history.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use oci::Digest;
@@ -155,7 +154,7 @@ fn parts_of_manifests(checker: &mut Checker<'_>) -> Result<(), ViewError> {
 
 /// Every reference has an edge, and there are no more edges than references: so they are the same.
 fn edges(checker: &mut Checker<'_>) -> Result<(), ViewError> {
-    let references = std::cell::Cell::new(0_u64);
+    let mut references = 0_u64;
     checker.each_record::<ReferencesRecord>(
         Table::References,
         |checker, key, mut parts, record| {
@@ -171,7 +170,7 @@ fn edges(checker: &mut Checker<'_>) -> Result<(), ViewError> {
                     key,
                     move |_, edge| Ok(edge.is_some_and(|(_, value)| value == kind.encode())),
                 )?;
-                references.set(references.get() + 1);
+                references += 1;
             }
             for blob in &record.blobs {
                 let link = key::link(repository, blob);
@@ -184,14 +183,14 @@ fn edges(checker: &mut Checker<'_>) -> Result<(), ViewError> {
             Ok(())
         },
     )?;
-    let edges = std::cell::Cell::new(0_u64);
+    let mut edges = 0_u64;
     checker.each(Table::Edge, |checker, key, mut parts| {
         let (_named, repository, manifest) = (
             parts.digest()?,
             RepositoryId(parts.number()?),
             parts.digest()?,
         );
-        edges.set(edges.get() + 1);
+        edges += 1;
         let manifest = key::manifest(repository, &manifest);
         checker.expect_key(
             &manifest,
@@ -260,7 +259,7 @@ fn tags(checker: &mut Checker<'_>) -> Result<(), ViewError> {
 /// The newest change of a tag is its present state.
 fn tag_history(checker: &mut Checker<'_>) -> Result<(), ViewError> {
     // The changes of a tag come newest first, so the first one under each prefix is the newest.
-    let previous: RefCell<Vec<u8>> = RefCell::default();
+    let mut previous = Vec::new();
     checker.each_record::<TagChange>(Table::TagHistory, |checker, key, mut parts, change| {
         let repository = RepositoryId(parts.number()?);
         let tag = codec::tag(parts.counted_text()?)?;
@@ -269,7 +268,8 @@ fn tag_history(checker: &mut Checker<'_>) -> Result<(), ViewError> {
         }
         checker.expect_repository(repository, key);
         let history = key::tag_history(repository, &tag);
-        if previous.replace(history.clone()) != history {
+        if previous != history {
+            previous = history;
             let ends = change.digest.map(|digest| TagRecord {
                 digest,
                 index: change.index,
@@ -299,19 +299,18 @@ fn has_forgotten_tags(checker: &Checker<'_>, repository: RepositoryId) -> Result
 fn tag_lists(checker: &mut Checker<'_>) -> Result<(), ViewError> {
     // The change read last, and by repository the newest one that changed its list. The history of a tag comes
     // newest first, so a change is judged when the one before it is read.
-    let later: RefCell<Option<(RepositoryId, String, TagChange)>> = RefCell::default();
-    let newest: RefCell<BTreeMap<RepositoryId, LogIndex>> = RefCell::default();
+    let mut later: Option<(RepositoryId, String, TagChange)> = None;
+    let mut newest = BTreeMap::<RepositoryId, LogIndex>::new();
     // Where old changes were forgotten, perhaps the one that is looked for.
-    let trimmed: RefCell<BTreeSet<RepositoryId>> = RefCell::default();
-    let judge = |(repository, _, change): &(RepositoryId, String, TagChange),
-                 earlier: Option<&TagChange>| {
+    let mut trimmed = BTreeSet::new();
+    let mut judge = |(repository, _, change): &(RepositoryId, String, TagChange),
+                     earlier: Option<&TagChange>| {
         if earlier.is_none() && change.number > 1 {
-            trimmed.borrow_mut().insert(*repository);
+            trimmed.insert(*repository);
             return;
         }
         let was_there = earlier.is_some_and(|earlier| earlier.digest.is_some());
         if change.digest.is_some() != was_there {
-            let mut newest = newest.borrow_mut();
             let known = newest.entry(*repository).or_default();
             *known = change.index.max(*known);
         }
@@ -319,17 +318,16 @@ fn tag_lists(checker: &mut Checker<'_>) -> Result<(), ViewError> {
     checker.each_record::<TagChange>(Table::TagHistory, |_, _, mut parts, change| {
         let repository = RepositoryId(parts.number()?);
         let this = (repository, parts.counted_text()?.to_owned(), change);
-        if let Some(later) = later.borrow().as_ref() {
+        if let Some(later) = &later {
             let is_same_tag = (later.0, &later.1) == (this.0, &this.1);
             judge(later, is_same_tag.then_some(&this.2));
         }
-        *later.borrow_mut() = Some(this);
+        later = Some(this);
         Ok(())
     })?;
-    if let Some(later) = later.borrow().as_ref() {
+    if let Some(later) = &later {
         judge(later, None);
     }
-    let (newest, trimmed) = (newest.into_inner(), trimmed.into_inner());
     let law = "the revision of a repository's tag list is missing, or does not match the last creation \
          or deletion of a tag";
     checker.each_record::<RevisionRecord>(Table::TagList, |checker, key, mut parts, record| {
