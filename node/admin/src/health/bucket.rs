@@ -1,12 +1,12 @@
 //! Health warnings about the object storage bucket, based on observations that the leader has recorded.
 
 use metadata::bucket::{History, Versions};
+use metadata::figures::DAY_MS;
 use metadata::resource::{self, SINGLETON};
 use metadata::view::MetadataView;
 
 use crate::Result;
 
-const DAY_MS: u64 = 86_400_000;
 /// How long the bucket may keep old object versions before `health` warns. Every heartbeat adds a version of the object
 /// `argosy/owner`, so over half a million accumulate in this time.
 const VERSION_AGE_MAX_MS: u64 = 35 * DAY_MS;

@@ -4,11 +4,11 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use access::kinds::{TokenUses, Tokens};
 use metadata::event;
+use metadata::figures::DAY_MS;
 use metadata::resource::{self, Stored};
 use metadata::view::{MetadataView, ViewError};
 use proto::resource::AccessToken;
 
-const DAY_MS: u64 = 86_400_000;
 const NOTICE_MS: u64 = 14 * DAY_MS;
 /// Tokens with a lifetime up to this long cause no warning, because their users are expected to renew them routinely.
 const SHORT_LIVED_MS: u64 = 30 * DAY_MS;

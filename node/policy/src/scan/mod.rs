@@ -21,6 +21,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use metadata::feature_level::UNFIXED_LEVEL;
+use metadata::figures::DAY_MS;
 use metadata::policy::{ScanResults, image_name};
 use metadata::query;
 use metadata::resource::{self, Stored};
@@ -46,7 +47,6 @@ const AFFECTED_PAGE: usize = 500;
 /// The age at which a vulnerability database counts as outdated. This age is long enough for air-gapped sites that
 /// import the database once a week.
 const STALE_DATABASE_MS: u64 = 14 * DAY_MS;
-const DAY_MS: u64 = 86_400_000;
 
 metadata::plain_kind! {
     /// Scan rules, by repository pattern.
