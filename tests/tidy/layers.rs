@@ -143,6 +143,7 @@ pub(crate) const ROOMS: &[Room] = &[
     room(
         "registry",
         &[
+            "input",
             "oci",
             "metadata",
             "storage",
