@@ -144,6 +144,26 @@ async fn a_failure_of_one_object_is_told_from_a_failure_of_the_store() {
 }
 
 #[tokio::test]
+async fn only_throttling_makes_a_read_wait_for_retry_after() {
+    let pausing = |code: &str, seconds: u64| {
+        let body = format!("<Error><Code>{code}</Code></Error>");
+        let header = format!("Retry-After: {seconds}\r\n");
+        Some(response(503, &header, body.len(), &body))
+    };
+    for (at, expected) in [("/p/a", Failure::Unreadable), ("/", Failure::Down)] {
+        let fault = move |head: &str| pausing("SlowDownRead", 60).filter(|_| head.contains(at));
+        let client = client(&[], fault).await;
+        let found = tokio::time::timeout(Duration::from_secs(50), read(&client, "p/a")).await;
+        assert_eq!(found, Ok(Err(expected)));
+    }
+    let mut once = pausing("SlowDown", 1);
+    let client = client(&[], move |_| once.take()).await;
+    let started = Instant::now();
+    assert_eq!(read(&client, "p/a").await.as_deref(), Ok(CONTENT));
+    assert!(started.elapsed() >= Duration::from_secs(1));
+}
+
+#[tokio::test]
 async fn a_page_is_an_outage_and_never_an_object_or_an_empty_listing() {
     let html = "Content-Type: text/html\r\n";
     for (body, at) in [

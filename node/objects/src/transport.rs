@@ -297,8 +297,9 @@ impl Transport {
                 _ if refusal.is_full() => HttpErrorKind::Unknown,
                 _ => HttpErrorKind::Request,
             };
-            // `object_store` retries on a schedule of its own, so the pause that the store asks for is spent here.
-            if let Some(pause) = pause.filter(|_| kind == HttpErrorKind::Request) {
+            // `object_store` retries on a schedule of its own, so the pause that a throttling store asks for is spent
+            // here. Other failures do not wait, because MinIO asks for a minute even if one object is corrupt.
+            if let Some(pause) = pause.filter(|_| *failure == Some(Failure::Throttled)) {
                 tokio::time::sleep(pause).await;
             }
             return Err(HttpError::new(kind, refusal));
