@@ -53,7 +53,7 @@ UNTIL = "until it shows the following"
 # What the reader copies from earlier output.
 TOKEN = re.compile(r"argosy join (\S+)")
 PASSWORD = re.compile(r"Password: (\S+)")
-READY = "curl -fs --retry 600 --retry-delay 1 --retry-connrefused http://127.0.0.1:5000/readyz"
+READY = "curl -fs --retry 600 --retry-delay 1 --retry-all-errors http://127.0.0.1:5000/readyz"
 
 
 def story(name):
