@@ -225,7 +225,9 @@ def cut():
         with fresh(3) as new:
             first, *others = new.nodes
             done = restore(first, backup["id"], directory)
-            check(done["missing"] == [] and done["restored_blobs"] == backup["blobs"], f"{done} of {backup}")
+            # The backup has the settings of GREEDY, so the new cluster may collect a blob before the restore sends it.
+            sent = done["restored_blobs"] + done["present_blobs"]
+            check(done["missing"] == [] and sent == backup["blobs"], f"{done} of {backup}")
             check(done["cluster_id"] != backup["cluster_id"], f"the name of the old cluster: {done}")
             first.wait_ready()
             clusterctl(first, "check")

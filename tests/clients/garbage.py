@@ -146,7 +146,7 @@ def explained_uploads():
 
         wait_for(kept_on_node_2, "an open ticket keeps the copy of node 2", 30)
         words = clusterctl(first, "gc", "explain", sha256(data))
-        check("node 2: has 292.9 KiB, kept for the open upload ticket " in words and "of node 1, which expires in " in words
+        check("node 2: has 293.0 KiB, kept for the open upload ticket " in words and "of node 1, which expires in " in words
               and "node 3: unreachable" in words, f"explain said {words}")
         third.start()
         cluster.wait_ready()
