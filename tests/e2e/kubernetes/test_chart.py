@@ -200,7 +200,10 @@ def test_the_chart_names_this_version():
         ("ingress.enabled=true,ingress.tlsSecret=a", "ingress.host is required"),
         ("httpRoute.enabled=true", "httpRoute.host is required"),
         ("httpRoute.enabled=true,httpRoute.host=a", "must name a Gateway"),
-        ("httpRoute.enabled=true,httpRoute.host=*.a,httpRoute.parentRefs[0].name=a", "without a wildcard"),
+        (
+            "tls.existingSecret=a,httpRoute.enabled=true,httpRoute.host=*.a,httpRoute.parentRefs[0].name=a",
+            "without a wildcard",
+        ),
         ("awaitRestore=true", "needs replicas=1"),
         ("offline.pod=argosy-0", "must both be set"),
         ("offline.pod=argosy-3,offline.command=fsck", "must be one of argosy-0, argosy-1, argosy-2"),
