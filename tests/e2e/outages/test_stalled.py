@@ -98,7 +98,8 @@ def test_it_stops_after_a_minute(cluster):
 @pytest.mark.full
 def test_a_stalled_leader_hands_over_unless_all_are_stalled(cluster):
     leader, others = roles(cluster)
-    for node in cluster.nodes:
+    # The leader stalls last, because a follower that applied one more entry would look healthy to it.
+    for node in (*others, leader):
         sicken(node, STALL)
     attempt(leader, "gc", "pause")
     assert admin(others[0], "status")["leader"] == leader.id
