@@ -251,7 +251,8 @@ def cut():
                 wanted = [one for one in known if one[0] <= index]
                 found = history(first, repository, "moving")
                 check(found == wanted, f"the history of {repository} is {found[:3]}, not {wanted[:3]}")
-            # It is a cluster like any other.
+            # It is a cluster like any other. Without grace a blob may go before its manifest comes.
+            clusterctl(first, "gc", "pause", "--reason", "another image is pushed")
             later = new.registry().image("team/app", "later")
             whole(others[0].registry(), "team/app", later, "later")
             clusterctl(first, "check")
