@@ -21,8 +21,12 @@ fn response(status: u16, headers: &str, length: usize, body: &str) -> String {
 }
 
 fn refusal(status: u16, code: &str) -> Option<String> {
+    refusal_with_headers(status, code, "")
+}
+
+fn refusal_with_headers(status: u16, code: &str, headers: &str) -> Option<String> {
     let body = format!("<Error><Code>{code}</Code><Request>token</Request></Error>");
-    Some(response(status, "", body.len(), &body))
+    Some(response(status, headers, body.len(), &body))
 }
 
 /// A bucket with the objects `p/a` and `p/b`.
@@ -146,9 +150,7 @@ async fn a_failure_of_one_object_is_told_from_a_failure_of_the_store() {
 #[tokio::test]
 async fn only_throttling_makes_a_read_wait_for_retry_after() {
     let pausing = |code: &str, seconds: u64| {
-        let body = format!("<Error><Code>{code}</Code></Error>");
-        let header = format!("Retry-After: {seconds}\r\n");
-        Some(response(503, &header, body.len(), &body))
+        refusal_with_headers(503, code, &format!("Retry-After: {seconds}\r\n"))
     };
     for (at, expected) in [("/p/a", Failure::Unreadable), ("/", Failure::Down)] {
         let fault = move |head: &str| pausing("SlowDownRead", 60).filter(|_| head.contains(at));
