@@ -9,6 +9,7 @@ import subprocess
 import tempfile
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from faults import whole
@@ -61,6 +62,17 @@ def fresh(nodes=1, environment=None):
 def create(node, to, *more, **named):
     said = clusterctl(node, "--output", "json", "backup", "create", "--to", str(to), *more, **named)
     return said if named.get("check") is False else json.loads(said)
+
+
+def create_with_manual_collection(node, to, *more):
+    """Garbage is collected during this backup, but a cluster that is restored from it collects nothing by itself."""
+    clusterctl(node, "config", "set", "gc.enabled=false")
+    with ThreadPoolExecutor(1) as pool:
+        backup = pool.submit(create, node, to, *more)
+        while not backup.done():
+            clusterctl(node, "gc", "run")
+    clusterctl(node, "config", "unset", "gc.enabled")
+    return backup.result()
 
 
 def restore(node, id, source, *more, **named):
@@ -210,7 +222,8 @@ def cut():
         clusterctl(cluster.nodes[0], "gc", "resume")
         writers = [Writer(cluster, number) for number in range(4)]
         wait_for(lambda: all(writer.failure or len(writer.changes) > 8 for writer in writers), "something to back up", 120)
-        made = [create(cluster.nodes[number], directory, "--parallel", "2") for number in range(3)]
+        ways = (create, create_with_manual_collection, create)
+        made = [way(node, directory, "--parallel", "2") for way, node in zip(ways, cluster.nodes)]
         backup, index = made[1], made[1]["log_index"]
         # What is deleted now is in the backup only.
         time.sleep(2)
@@ -225,9 +238,7 @@ def cut():
         with fresh(3) as new:
             first, *others = new.nodes
             done = restore(first, backup["id"], directory)
-            # The backup has the settings of GREEDY, so the new cluster may collect a blob before the restore sends it.
-            sent = done["restored_blobs"] + done["present_blobs"]
-            check(done["missing"] == [] and sent == backup["blobs"], f"{done} of {backup}")
+            check(done["missing"] == [] and done["restored_blobs"] == backup["blobs"], f"{done} of {backup}")
             check(done["cluster_id"] != backup["cluster_id"], f"the name of the old cluster: {done}")
             first.wait_ready()
             clusterctl(first, "check")
@@ -251,8 +262,7 @@ def cut():
                 wanted = [one for one in known if one[0] <= index]
                 found = history(first, repository, "moving")
                 check(found == wanted, f"the history of {repository} is {found[:3]}, not {wanted[:3]}")
-            # It is a cluster like any other. Without grace a blob may go before its manifest comes.
-            clusterctl(first, "gc", "pause", "--reason", "another image is pushed")
+            # It is a cluster like any other.
             later = new.registry().image("team/app", "later")
             whole(others[0].registry(), "team/app", later, "later")
             clusterctl(first, "check")
